@@ -4,8 +4,7 @@ use std::ops::ControlFlow;
 
 use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects::{self, Backend, Node, ServerInfo, Statistics};
-use quorate_models::jobs::{self, ExecutorState, JobsAction, JobsRejection, ObjectKind, ObjectNumber};
-use quorate_store::Tables;
+use quorate_models::jobs::{self, ExecutorState, JobsAction, JobsRejection, ObjectNumber};
 use serde_json::json;
 
 use super::dispatch::{HandlerResult, SignedCall};
@@ -169,11 +168,10 @@ impl ColoniesState {
 
     pub(super) async fn statistics(&self, call: &SignedCall) -> HandlerResult {
         self.require_server_owner(call).await?;
-        let tables = self.handle.store().read();
-        let colonies = all_colonies(&tables);
+        let colonies = all_colonies(&self.handle.store().read());
         let mut totals = Statistics { colonies: colonies.len() as u64, ..Statistics::default() };
         for colony in colonies {
-            add_colony_statistics(&tables, colony.number, &mut totals);
+            self.add_colony_statistics(colony.number, &mut totals).await;
         }
         Ok(ResponsePayload::json(&totals))
     }
@@ -181,36 +179,38 @@ impl ColoniesState {
     pub(super) async fn colony_statistics(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
-        let tables = self.handle.store().read();
-        let (colony, _) = jobs::check_member(&tables, &name, call.signer, true)?;
+        let (colony, _) = self.check_member(call.signer, &name, true)?;
         let mut statistics = Statistics::default();
-        add_colony_statistics(&tables, colony.number, &mut statistics);
+        self.add_colony_statistics(colony, &mut statistics).await;
         Ok(ResponsePayload::json(&statistics))
     }
-}
 
-/// Adds a colony's counts to `totals`.
-pub(super) fn add_colony_statistics(tables: &Tables, colony: ObjectNumber, totals: &mut Statistics) {
-    totals.executors += jobs::count_objects(tables, ObjectKind::Executor, colony);
-    jobs::list::<jobs::Executor>(tables, colony, b"", |executor| {
-        match executor.value.state {
-            ExecutorState::Approved => totals.activeexecutors += 1,
-            ExecutorState::Unregistered => totals.unregisteredexecutors += 1,
-            ExecutorState::Pending | ExecutorState::Rejected => {}
-        }
-        ControlFlow::Continue(())
-    });
-    let jobs::ColonyCounts { processes, graphs } = jobs::counts(tables, colony);
-    let [waiting, running, successful, failed, cancelled] = processes;
-    totals.waitingprocesses += waiting;
-    totals.runningprocesses += running;
-    totals.successfulprocesses += successful;
-    totals.failedprocesses += failed;
-    totals.cancelledprocesses += cancelled;
-    let [waiting, running, successful, failed, cancelled] = graphs;
-    totals.waitingworkflows += waiting;
-    totals.runningworkflows += running;
-    totals.successfulworkflows += successful;
-    totals.failedworkflows += failed;
-    totals.cancelledworkflows += cancelled;
+    /// Adds a colony's counts to `totals`.
+    pub(super) async fn add_colony_statistics(&self, colony: ObjectNumber, totals: &mut Statistics) {
+        self.scan(|tables, cursor| {
+            jobs::visit_objects::<jobs::Executor>(tables, colony, b"", false, cursor, |executor| {
+                totals.executors += 1;
+                match executor.value.state {
+                    ExecutorState::Approved => totals.activeexecutors += 1,
+                    ExecutorState::Unregistered => totals.unregisteredexecutors += 1,
+                    ExecutorState::Pending | ExecutorState::Rejected => {}
+                }
+                ControlFlow::Continue(())
+            });
+        })
+        .await;
+        let jobs::ColonyCounts { processes, graphs } = jobs::counts(&self.handle.store().read(), colony);
+        let [waiting, running, successful, failed, cancelled] = processes;
+        totals.waitingprocesses += waiting;
+        totals.runningprocesses += running;
+        totals.successfulprocesses += successful;
+        totals.failedprocesses += failed;
+        totals.cancelledprocesses += cancelled;
+        let [waiting, running, successful, failed, cancelled] = graphs;
+        totals.waitingworkflows += waiting;
+        totals.runningworkflows += running;
+        totals.successfulworkflows += successful;
+        totals.failedworkflows += failed;
+        totals.cancelledworkflows += cancelled;
+    }
 }

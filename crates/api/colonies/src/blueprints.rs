@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
+use super::listing::ObjectQuery;
 use super::message::name;
 use super::registrations::to_document;
 use super::{ColoniesState, schema, specs};
@@ -116,9 +117,8 @@ impl ColoniesState {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
         let mut rendered = Vec::new();
-        for definition in self
-            .list_objects::<jobs::BlueprintDefinition>(self.check_member_or_owner(call.signer, &colony)?, b"")
-        {
+        let number = self.check_member_or_owner(call.signer, &colony)?;
+        for definition in self.list_objects::<jobs::BlueprintDefinition>(number, b"").await? {
             rendered.push(self.render_definition(&colony, &definition).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -164,10 +164,8 @@ impl ColoniesState {
         if kind.is_empty() {
             return Err(ColoniesError::bad_request("blueprint kind is required"));
         }
-        let stored = self
-            .list_objects::<jobs::BlueprintDefinition>(number, b"")
-            .into_iter()
-            .find(|stored| stored.value.kind.as_str() == kind);
+        let is_match = |definition: &jobs::BlueprintDefinition| definition.kind.as_str() == kind;
+        let stored = self.first_object(number, is_match).await?;
         let stored = stored.ok_or_else(|| {
             ColoniesError::bad_request(format!(
                 "BlueprintDefinition for kind '{kind}' not found in namespace '{colony}'"
@@ -355,10 +353,8 @@ impl ColoniesState {
                 && (location.is_empty() || blueprint.location.as_str() == location)
         };
         let mut rendered = Vec::new();
-        for blueprint in self.list_objects::<jobs::Blueprint>(number, b"") {
-            if is_match(&blueprint.value) {
-                rendered.push(self.render_blueprint(&colony, &blueprint).await?);
-            }
+        for blueprint in self.select_objects(ObjectQuery::all(number, b""), is_match).await? {
+            rendered.push(self.render_blueprint(&colony, &blueprint).await?);
         }
         Ok(ResponsePayload::json(&rendered))
     }
@@ -418,12 +414,10 @@ impl ColoniesState {
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
         let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
         let mut rendered = Vec::new();
-        for change in self
-            .list_objects::<jobs::BlueprintChange>(stored.value.colony, &stored.number.key())
-            .iter()
-            .rev()
-            .take(limit)
-        {
+        let prefix = stored.number.key();
+        let newest =
+            ObjectQuery { colony: stored.value.colony, prefix: &prefix, is_reversed: true, max: limit };
+        for change in self.select_objects::<jobs::BlueprintChange>(newest, |_| true).await? {
             let document: BlueprintHistory = self.load_normalized(change.body, &["spec"]).await?;
             rendered.push(BlueprintHistory {
                 historyid: self.object_id(change.number),

@@ -20,6 +20,8 @@ pub struct ClusterSettings {
     pub closed_max: u32,
     /// The maximum number of waiting or running processes per colony. 0 means unlimited.
     pub open_max: u32,
+    /// The maximum number of named objects of each kind per colony, such as files or crons. 0 means unlimited.
+    pub objects_max: u32,
     /// The number of log messages retained per colony. With 0, logs are removed only with their process.
     pub logs_max: u32,
     /// The bytes of closed processes and logs retained per colony. 0 means unlimited.
@@ -40,6 +42,7 @@ impl Default for ClusterSettings {
             retention_secs: 0,
             closed_max: 1_000_000,
             open_max: 1_000_000,
+            objects_max: 1_000_000,
             logs_max: 1_000_000,
             history_bytes_max: 0,
             lease_secs: 0,
@@ -83,6 +86,7 @@ pub async fn bootstrap(handle: &MemberHandle, requested: &ClusterSettings) -> Re
         retention_secs: requested.retention_secs,
         closed_max: requested.closed_max,
         open_max: requested.open_max,
+        objects_max: requested.objects_max,
     };
     handle.read_index().await?;
     let current = jobs::meta(&handle.store().read()).ok_or(BootstrapError::NoOwner)?.settings;

@@ -17,6 +17,8 @@ use super::error::ColoniesError;
 
 /// The default and maximum number of entries in a response.
 const ENTRIES_MAX: usize = 1000;
+/// The maximum total size of the payloads in a response. A client reads the rest with its next request.
+const PAYLOAD_BYTES_MAX: usize = 4 * CHANNEL_PAYLOAD_BYTES_MAX;
 
 fn no_process() -> ColoniesError {
     ColoniesError::not_found("Process not found")
@@ -111,7 +113,14 @@ impl ColoniesState {
         limit: usize,
     ) -> Result<Vec<MsgEntry>, ColoniesError> {
         let _pin = self.handle.store().pin();
-        let stored = entries(&self.handle.store().read(), process, channel, after, limit);
+        let mut stored = entries(&self.handle.store().read(), process, channel, after, limit);
+        let mut bytes = 0;
+        let fitting = stored.iter().take_while(|(_, payload)| {
+            bytes += payload.len as usize;
+            bytes <= PAYLOAD_BYTES_MAX
+        });
+        let fitting = fitting.count();
+        stored.truncate(fitting);
         let mut rendered = Vec::with_capacity(stored.len());
         for (entry, payload) in stored {
             rendered.push(MsgEntry {

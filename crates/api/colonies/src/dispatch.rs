@@ -2,18 +2,23 @@
 //! tables and IDs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_ids::LogIndex;
 use quorate_models::jobs::{
     self, ColonyMember, Command, Identity, Jobs, JobsAction, Name, ObjectId, ObjectNumber, Salt,
 };
 use quorate_net::fairness;
 use quorate_store::BodyLocation;
 
-use super::ColoniesState;
 use super::envelope::ResponsePayload;
 use super::error::{ColoniesError, ProposalError};
 use super::message::RequestMessage;
+use super::{ColoniesState, colony_queues, response_budget};
+
+/// How long a request waits for the progress of unfinished work before it checks that there is a quorum.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request whose signer has been recovered.
 pub(super) struct SignedCall {
@@ -27,6 +32,12 @@ impl SignedCall {
         ["get", "search", "resolve", "subscribe", "channelread"]
             .iter()
             .any(|verb| self.kind.starts_with(verb))
+    }
+
+    /// Returns whether this is a write whose response repeats the object in the request.
+    pub fn is_echoed(&self) -> bool {
+        ["add", "submit", "updateblueprintmsg"].iter().any(|verb| self.kind.starts_with(verb))
+            && !self.kind.ends_with("logmsg")
     }
 }
 
@@ -141,7 +152,7 @@ impl ColoniesState {
         }
     }
 
-    /// Proposes an action and waits until it is applied.
+    /// Proposes an action and waits until it has taken full effect.
     pub(super) async fn propose(
         &self,
         signer: Identity,
@@ -153,14 +164,48 @@ impl ColoniesState {
         ) {
             Box::pin(self.wait_for_history()).await;
         }
+        let queue = colony_queues::queue_of(&self.handle.store().read(), signer, &action);
         let command = jobs::encode(&Command { sender: signer, action });
-        match fairness::propose::<Jobs>(&self.handle, command).await {
-            Ok(applied) => match applied.reply {
-                jobs::JobsResult::Rejected(rejection) => Err(ProposalError::Rejected(rejection)),
-                result => Ok(result),
-            },
-            Err(error) => Err(ProposalError::Other(error.into())),
+        let applied = match queue {
+            None => fairness::propose::<Jobs>(&self.handle, command).await,
+            Some(colony) => {
+                let (permit, handle) = (self.colony_queues.acquire(colony).await, self.handle.clone());
+                // A separate task holds the permit, so that a client cannot release it early by disconnecting.
+                let applying = fairness::spawn(async move {
+                    let _permit = permit;
+                    fairness::propose::<Jobs>(&handle, command).await
+                });
+                applying
+                    .await
+                    .map_err(|_| ProposalError::Other(ColoniesError::new(503, "the server is stopping")))?
+            }
+        };
+        let (index, result) = match applied {
+            Ok(applied) => (applied.index, applied.reply),
+            Err(error) => return Err(ProposalError::Other(error.into())),
+        };
+        if let jobs::JobsResult::Rejected(rejection) = result {
+            return Err(ProposalError::Rejected(rejection));
         }
+        response_budget::record_write();
+        if jobs::has_unfinished_work(&self.handle.store().read(), index) {
+            Box::pin(self.wait_for_unfinished_work(index)).await.map_err(ProposalError::Other)?;
+        }
+        Ok(result)
+    }
+
+    /// Waits until the leader has finished the work that the command at `index` left.
+    async fn wait_for_unfinished_work(&self, index: LogIndex) -> Result<(), ColoniesError> {
+        let mut visible = self.handle.visible();
+        while jobs::has_unfinished_work(&self.handle.store().read(), index) {
+            if !matches!(tokio::time::timeout(PROGRESS_TIMEOUT, visible.changed()).await, Ok(Ok(()))) {
+                self.read_index().await.map_err(|error| {
+                    let message = "the request was accepted and continues when the cluster is available";
+                    ColoniesError::new(504, format!("{message}: {}", error.message))
+                })?;
+            }
+        }
+        Ok(())
     }
 
     /// Proposes an action that creates or changes an object, and returns the object's number.
@@ -182,11 +227,11 @@ impl ColoniesState {
 
     /// Loads a body for the response, counting it against the response budget.
     pub(super) async fn load(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
-        self.reserve_loaded(location.len as usize)?;
+        self.reserve_bodies([&location])?;
         self.load_uncounted(location).await
     }
 
-    /// Loads a body that is only inspected, without counting it against the response budget.
+    /// Loads a body that is only inspected or already reserved, without counting it against the response budget.
     pub(super) async fn load_uncounted(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
         let loaded = self.handle.load(location).await;
         loaded.map_err(|error| ColoniesError::new(500, format!("cannot read the requested data: {error}")))
@@ -221,7 +266,7 @@ impl ColoniesState {
     pub(super) fn object_by_id<O: jobs::NamedObject>(&self, id: &str) -> Option<jobs::StoredObject<O>> {
         // Resolving the ID locks the tables, so it must finish before they are locked for the lookup.
         let number = self.resolve_id(id);
-        jobs::get(&self.handle.store().read(), number)
+        jobs::visible_object(&self.handle.store().read(), number)
     }
 
     /// Checks that the caller is a member of the colony, and returns the colony's number and the member.

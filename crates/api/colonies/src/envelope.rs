@@ -35,13 +35,6 @@ struct RequestEnvelope {
     signature: String,
 }
 
-#[derive(Serialize)]
-struct ResponseEnvelope<'a> {
-    payloadtype: &'a str,
-    payload: String,
-    error: bool,
-}
-
 /// The payload of a successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResponsePayload {
@@ -66,9 +59,12 @@ impl ResponsePayload {
     }
 
     fn to_envelope(&self, error: bool) -> String {
-        let envelope =
-            ResponseEnvelope { payloadtype: &self.kind, payload: STANDARD.encode(&self.json), error };
-        serde_json::to_string(&envelope).expect("strings are serializable")
+        // The payload is encoded in place, because it can be large and base64 needs no escaping.
+        let mut envelope = format!(r#"{{"payloadtype":{},"payload":""#, Value::from(self.kind.as_str()));
+        let end = format!(r#"","error":{error}}}"#);
+        envelope.reserve_exact(self.json.len().div_ceil(3) * 4 + end.len());
+        STANDARD.encode_string(&self.json, &mut envelope);
+        envelope + &end
     }
 }
 

@@ -67,14 +67,16 @@ impl From<ProposalError> for ColoniesError {
 
 fn default_error(rejection: &JobsRejection) -> ColoniesError {
     let status = match rejection {
-        JobsRejection::NoOwner => 503,
+        JobsRejection::NoOwner | JobsRejection::ColonyRemovalPending => 503,
         JobsRejection::NotOwner | JobsRejection::NotAnExecutor | JobsRejection::AnotherOwner => 403,
         JobsRejection::NotFound(_)
         | JobsRejection::NoProcess
         | JobsRejection::NoGraph
         | JobsRejection::NoChannel => 404,
         JobsRejection::InUse(_) => 409,
-        JobsRejection::ColonyFull(_) => 429,
+        JobsRejection::ColonyFull(_)
+        | JobsRejection::TooManyObjects { .. }
+        | JobsRejection::TooManyNonces => 429,
         _ => 400,
     };
     ColoniesError::new(status, rejection.to_string())

@@ -1,16 +1,19 @@
 //! Handlers for files and snapshots. Only metadata is stored here; it refers to content that is stored
 //! elsewhere.
 
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
 use quorate_colonies_wire::{format_time, objects};
-use quorate_models::jobs::{
-    self, JobsAction, JobsRejection, JsonDocument, Name, StoredObject, files, labels,
-};
+use quorate_models::jobs::{self, JobsAction, JobsRejection, JsonDocument, Name, StoredObject};
 
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
+use super::listing::ObjectQuery;
 use super::message::name;
+use super::response_budget::PART_BYTES;
 
 impl ColoniesState {
     async fn render_file(
@@ -68,10 +71,13 @@ impl ColoniesState {
                     .ok_or_else(|| ColoniesError::bad_request("Failed to get file"))?,
             ]
         } else if !label.is_empty() && !name.is_empty() {
-            let mut revisions = self.list_objects::<jobs::File>(number, &[label.key(), name.key()].concat());
-            revisions.reverse();
-            revisions.truncate(if call.message.flag("latest") { 1 } else { usize::MAX });
-            revisions
+            let prefix = [label.key(), name.key()].concat();
+            let max = if call.message.flag("latest") { 1 } else { usize::MAX };
+            self.select_objects(
+                ObjectQuery { colony: number, prefix: &prefix, is_reversed: true, max },
+                |_| true,
+            )
+            .await?
         } else {
             return Err(ColoniesError::new(500, "malformatted get file msg"));
         };
@@ -89,7 +95,12 @@ impl ColoniesState {
         let (colony, label) = (call.message.name("colonyname")?, call.message.name("label")?);
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
-        let stored = files(&self.handle.store().read(), number, &label);
+        // In reverse order, the latest revision of each file comes first.
+        let (prefix, mut previous) = (label.key(), None);
+        let is_latest = |file: &jobs::File| previous.replace(file.name.clone()).as_ref() != Some(&file.name);
+        let query = ObjectQuery { is_reversed: true, ..ObjectQuery::all(number, &prefix) };
+        let mut stored = self.select_objects(query, is_latest).await?;
+        stored.sort_unstable_by(|left, right| left.value.name.cmp(&right.value.name));
         let mut rendered = Vec::with_capacity(stored.len());
         for file in stored {
             let file = self.render_file(&colony, &file).await?;
@@ -114,10 +125,22 @@ impl ColoniesState {
             Some(rest) => !exact || name.is_empty() || rest.is_empty() || rest.starts_with('/'),
             None => false,
         };
-        let stored = labels(&self.handle.store().read(), number);
-        let stored = stored.into_iter().filter(|(label, _)| is_match(label.as_str()));
+        let (mut counts, mut reserved) = (BTreeMap::<Name, u64>::new(), Ok(()));
+        self.scan(|tables, cursor| {
+            jobs::visit_objects::<jobs::File>(tables, number, b"", false, cursor, |file| {
+                if is_match(file.value.label.as_str()) {
+                    *counts.entry(file.value.label).or_insert_with(|| {
+                        reserved = self.reserve_bytes(PART_BYTES);
+                        0
+                    }) += 1;
+                }
+                if reserved.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+        })
+        .await;
+        reserved?;
         let rendered =
-            stored.map(|(label, files)| objects::Label { name: label.to_string(), files: files as u64 });
+            counts.into_iter().map(|(label, files)| objects::Label { name: label.to_string(), files });
         Ok(ResponsePayload::json(&rendered.collect::<Vec<_>>()))
     }
 
@@ -144,6 +167,7 @@ impl ColoniesState {
             Some(body) => jobs::Snapshot::files(&self.load(body).await?),
             None => Vec::new(),
         };
+        self.reserve_parts(files.len()).await?;
         Ok(objects::Snapshot {
             snapshotid: self.object_id(stored.number),
             colonyname: colony.to_string(),
@@ -208,7 +232,7 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
-        for snapshot in self.list_objects::<jobs::Snapshot>(number, b"") {
+        for snapshot in self.list_objects::<jobs::Snapshot>(number, b"").await? {
             rendered.push(self.render_snapshot(&colony, &snapshot).await?);
         }
         Ok(ResponsePayload::json(&rendered))

@@ -1,14 +1,14 @@
 //! Handlers for workflows.
 
-use std::ops::ControlFlow;
-
 use quorate_colonies_wire::objects::{FunctionSpec, WorkflowSpec, state};
 use quorate_models::jobs::{self, JobsAction, JobsRejection, ListFilter, NewChild, ObjectNumber, Selection};
 
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
+use super::listing::push_up_to;
 use super::processes::{count, state_of};
+use super::response_budget::PART_BYTES;
 use super::{ColoniesState, specs};
 
 impl ColoniesState {
@@ -21,6 +21,10 @@ impl ColoniesState {
         if jobs.is_empty() {
             return Err(ColoniesError::bad_request("Failed to submit workflow, it has no functions"));
         }
+        // One more part covers the workflow's own body.
+        self.reserve_ahead(
+            jobs.iter().map(|job| 1 + job.parents.len()).sum::<usize>().saturating_add(1) * PART_BYTES,
+        )?;
         let graph = self
             .propose_object_write(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs })
             .await?;
@@ -76,7 +80,7 @@ impl ColoniesState {
     pub(super) async fn graph(&self, call: &SignedCall) -> HandlerResult {
         self.read_index().await?;
         let number = self.resolve_id(call.message.text("processgraphid"));
-        let graph = jobs::get_graph(&self.handle.store().read(), number).ok_or_else(missing)?;
+        let graph = jobs::visible_graph(&self.handle.store().read(), number).ok_or_else(missing)?;
         let colony = self.colony_name(graph.colony);
         self.check_member(call.signer, &colony, true)?;
         self.graph_response(colony.as_str(), number).await
@@ -90,12 +94,11 @@ impl ColoniesState {
         let state = state_of(call.message.number("state")?);
         let state = state.ok_or_else(|| ColoniesError::bad_request("invalid msg.State"))?;
         let mut numbers = Vec::new();
-        if count > 0 {
-            jobs::visit_graphs(&self.handle.store().read(), &ListFilter::all(colony, state), |number| {
-                numbers.push(number);
-                if numbers.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-        }
+        let filter = ListFilter::all(colony, state);
+        self.scan(|tables, cursor| {
+            jobs::visit_graphs(tables, &filter, cursor, |number| push_up_to(&mut numbers, number, count));
+        })
+        .await;
         let mut rendered = Vec::with_capacity(numbers.len());
         for number in numbers {
             rendered.extend(self.render_graph(name.as_str(), number).await?);

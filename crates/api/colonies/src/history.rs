@@ -14,7 +14,7 @@ use quorate_member::MemberHandle;
 use quorate_models::jobs::tables::JOBS_BACKLOG;
 use quorate_models::jobs::{self, BacklogEntry, HistoryItem, Identity, JobsAction, ObjectId, ObjectNumber};
 
-use super::admin::{add_colony_statistics, render_colony};
+use super::admin::render_colony;
 use super::error::ColoniesError;
 use super::{Colonies, ColoniesState, Config};
 
@@ -169,9 +169,10 @@ impl HistoryBacklog {
             }
             HistoryItem::Graph(number) => {
                 let Some(graph) = jobs::get_graph(&store.read(), number) else { return Ok(0) };
-                page.graphs
-                    .extend(shared.render_graph(shared.colony_name(graph.colony).as_str(), number).await?);
-                Ok(0)
+                let rendered = shared.render_graph(shared.colony_name(graph.colony).as_str(), number).await?;
+                let parts = rendered.as_ref().map_or(0, |graph| graph.nodes.len() + graph.edges.len());
+                page.graphs.extend(rendered);
+                Ok(parts * super::response_budget::PART_BYTES)
             }
             HistoryItem::Log { colony, log_index } => {
                 let _pin = store.pin();
@@ -203,8 +204,8 @@ impl HistoryBacklog {
         let (colonies, mut all) = (all_colonies(&store.read()), Vec::new());
         for colony in colonies {
             let (mut statistics, mut executors) = (objects::Statistics::default(), Vec::new());
-            add_colony_statistics(&store.read(), colony.number, &mut statistics);
-            for executor in shared.list_objects::<jobs::Executor>(colony.number, b"") {
+            shared.add_colony_statistics(colony.number, &mut statistics).await;
+            for executor in shared.list_objects::<jobs::Executor>(colony.number, b"").await? {
                 executors.push(shared.render_executor(&colony.value.name, &executor).await?);
             }
             all.push(ColonyCensus { colony: render_colony(&colony.value), statistics, executors });

@@ -20,6 +20,7 @@ mod admin;
 mod blueprints;
 mod bootstrap;
 mod channels;
+mod colony_queues;
 mod dispatch;
 mod envelope;
 mod error;
@@ -27,6 +28,7 @@ mod files;
 mod graphs;
 mod history;
 mod import;
+mod listing;
 mod logs;
 mod message;
 mod processes;
@@ -59,7 +61,6 @@ use quorate_net::listener::{
     ResponseFuture, ShutdownSignal, SpanName, read_full_body,
 };
 
-use envelope::ResponsePayload;
 use error::{ColoniesError, ProposalError};
 use waiters::WaiterRegistry;
 
@@ -143,6 +144,7 @@ struct ColoniesState {
     signers: signers::SignerCache,
     sockets: WebSocketAcceptor,
     response_budget: MemoryBudget,
+    colony_queues: colony_queues::ColonyQueues,
     /// Whether the task that dispatches events to waiters has been started. Only one thread runs it.
     dispatcher_started: AtomicBool,
     /// Caches that the cluster has an owner, which never reverts.
@@ -167,6 +169,7 @@ impl Colonies {
                 signers: signers::SignerCache::default(),
                 sockets: WebSocketAcceptor::default(),
                 response_budget: MemoryBudget::new(response_budget::RESPONSE_BYTES_MAX),
+                colony_queues: colony_queues::ColonyQueues::default(),
                 dispatcher_started: AtomicBool::new(false),
                 is_bootstrapped: AtomicBool::new(false),
             }),
@@ -304,13 +307,14 @@ impl ColoniesState {
             name.get_or_init(|| format!("colonies/{}", call.kind));
         }
         self.renew_leases_if_due(&call).await;
-        let kind = call.kind.clone();
-        let text =
-            |payload: ResponsePayload| Bytes::from(envelope::serialize(&Ok(payload.with_default_kind(kind))));
-        if !call.is_read_only() {
-            return self.dispatch(call).await.map(text);
-        }
-        let text = text(response_budget::with_accounting(Box::pin(self.dispatch(call))).await?);
-        Ok(self.response_budget.reserve(text.len())?.attach_to(text))
+        let respond = async {
+            if call.is_echoed() {
+                self.reserve_ahead(body.len() * response_budget::COPIES_PER_BODY)?;
+            }
+            let kind = call.kind.clone();
+            let payload = Box::pin(self.dispatch(call)).await?.with_default_kind(kind);
+            self.hand_over_reservation(envelope::serialize(&Ok(payload)))
+        };
+        response_budget::with_accounting(respond).await
     }
 }

@@ -1,12 +1,16 @@
 //! Handlers for logs.
 
+use std::ops::ControlFlow;
+
 use quorate_colonies_wire::objects;
-use quorate_models::jobs::{self, Executor, JobsAction, JobsRejection, LogQuery, LogSource, logs};
+use quorate_models::jobs::{self, Executor, JobsAction, JobsRejection, LogQuery, LogSource, ScanCursor};
 
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
+use super::listing::push_up_to;
+use super::response_budget::COPIES_PER_BODY;
 
 const LOGS_MAX: i64 = 500;
 const SEARCH_RESULTS_MAX: i64 = 100;
@@ -76,11 +80,17 @@ impl ColoniesState {
         let query = LogQuery {
             source,
             since: u64::try_from(call.message.number("since")?).unwrap_or(0),
-            max: usize::try_from(count).unwrap_or(0),
             latest: call.message.flag("latest"),
         };
         let _pin = self.handle.store().pin();
-        let messages = logs(&self.handle.store().read(), &query);
+        let (max, mut messages) = (usize::try_from(count).unwrap_or(0), Vec::new());
+        self.scan(|tables, cursor| {
+            jobs::visit_logs(tables, &query, cursor, |log| push_up_to(&mut messages, log, max))
+        })
+        .await;
+        if query.latest {
+            messages.reverse();
+        }
         let mut rendered = Vec::with_capacity(messages.len());
         for log in messages {
             let message = self.load_text(log.message).await?;
@@ -120,21 +130,28 @@ impl ColoniesState {
         let query = LogQuery {
             source: LogSource::Colony { colony, executor: None },
             since: super::recurring::now_nanos().saturating_sub(days * NANOS_PER_DAY),
-            max: SEARCHED_MAX,
             latest: true,
         };
         let text = call.message.text("text");
         let _pin = self.handle.store().pin();
-        let searched = logs(&self.handle.store().read(), &query);
-        let mut rendered = Vec::new();
-        for log in searched.iter().rev() {
-            if rendered.len() as i64 >= count {
-                break;
-            }
-            let message = String::from_utf8_lossy(&self.load_uncounted(log.message).await?).into_owned();
-            if message.contains(text) {
-                self.reserve_loaded(message.len())?;
-                rendered.push(self.render_log(log, message));
+        let (max, mut rendered) = (usize::try_from(count).unwrap_or(0), Vec::new());
+        let (mut cursor, mut searched) = (ScanCursor::default(), 0);
+        while rendered.len() < max && searched < SEARCHED_MAX && !cursor.is_finished() {
+            let mut page = Vec::new();
+            jobs::visit_logs(&self.handle.store().read(), &query, &mut cursor, |log| {
+                page.push(log);
+                ControlFlow::Continue(())
+            });
+            searched += page.len();
+            for log in page {
+                let message = String::from_utf8_lossy(&self.load_uncounted(log.message).await?).into_owned();
+                if message.contains(text) {
+                    self.reserve_bytes(message.len() * COPIES_PER_BODY)?;
+                    if push_up_to(&mut rendered, self.render_log(&log, message), max).is_break() {
+                        break;
+                    }
+                }
+                tokio::task::coop::consume_budget().await;
             }
         }
         Ok(ResponsePayload::json(&rendered))

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::{ColoniesError, ProposalError};
-use super::{ColoniesState, specs};
+use super::listing::push_up_to;
+use super::{ColoniesState, response_budget, specs};
 
 /// The maximum number of processes in one response.
 pub(super) const COUNT_MAX: i64 = 100;
@@ -42,6 +43,34 @@ pub(super) fn state_of(number: i64) -> Option<ProcessState> {
     ProcessState::ALL.into_iter().find(|state| *state as i64 == number)
 }
 
+/// A process that was assigned to an executor that does not know of it yet. If it is dropped before it is
+/// delivered, for example because the client disconnected, the process is given back.
+struct Assignment {
+    shared: Arc<ColoniesState>,
+    executor: Identity,
+    process: ObjectNumber,
+    attempt: AssignAttempt,
+    is_delivered: bool,
+}
+
+impl Drop for Assignment {
+    fn drop(&mut self) {
+        let Some(runtime) = tokio::runtime::Handle::try_current().ok().filter(|_| !self.is_delivered) else {
+            return;
+        };
+        let (shared, executor) = (Arc::clone(&self.shared), self.executor);
+        let action = JobsAction::Unassign { process: self.process, attempt: self.attempt };
+        // If this fails, the process eventually times out on that executor.
+        runtime.spawn(async move { drop(shared.propose_with_retries(executor, action).await) });
+    }
+}
+
+enum AssignOutcome {
+    Assigned(Assignment),
+    Paused,
+    NoWork,
+}
+
 impl ColoniesState {
     pub(super) async fn process_response(
         &self,
@@ -59,7 +88,7 @@ impl ColoniesState {
     ) -> Result<(ObjectNumber, Process), ColoniesError> {
         self.read_index().await?;
         let number = self.resolve_id(call.message.text("processid"));
-        let process = jobs::get_process(&self.handle.store().read(), number).ok_or(missing)?;
+        let process = jobs::visible_process(&self.handle.store().read(), number).ok_or(missing)?;
         self.check_member(call.signer, &self.colony_name(process.colony), true)?;
         Ok((number, process))
     }
@@ -74,7 +103,11 @@ impl ColoniesState {
             ColoniesError::bad_request("Failed to submit process spec, msg.FunctionSpec is nil")
         })?;
         let colony = super::message::name("colonyname", &spec.conditions.colonyname)?;
+        let variables = spec.env.len();
         let job = specs::job(spec)?;
+        self.reserve_ahead(
+            (variables + 1) * response_budget::PART_BYTES + job.spec.len() * response_budget::COPIES_PER_BODY,
+        )?;
         let number = self.propose_object_write(call.signer, JobsAction::Submit { colony, job }).await?;
         self.process_response(
             number,
@@ -100,7 +133,7 @@ impl ColoniesState {
         let deadline = Instant::now() + max_wait;
         let executor = self.executor_of(call.signer, &colony).await?;
         // Register before reading the tables, so that no event is missed.
-        let mut registration = self.waiters.register(self, &executor.value, offer);
+        let mut registration = self.waiters.register(self, &executor.value, offer)?;
         loop {
             let is_last = Instant::now() >= deadline;
             if is_last {
@@ -109,12 +142,12 @@ impl ColoniesState {
             }
             let liveness_interval = self.liveness_interval_nanos();
             let paused = match self.try_to_assign(call.signer, &colony, offer, liveness_interval).await? {
-                Some(JobsResult::Assigned(process)) => {
-                    let missing = ColoniesError::not_found("No process available for assignment");
-                    return self.process_response(process, missing).await;
-                }
-                Some(JobsResult::Paused) => true,
-                _ => false,
+                AssignOutcome::Assigned(assignment) => match self.deliver(assignment).await? {
+                    Some(response) => return Ok(response),
+                    None => continue,
+                },
+                AssignOutcome::Paused => true,
+                AssignOutcome::NoWork => false,
             };
             if is_last {
                 return Err(match (paused, max_wait.is_zero()) {
@@ -129,6 +162,31 @@ impl ColoniesState {
             }
             let wake_at = deadline.min(Instant::now() + Duration::from_nanos(liveness_interval));
             drop(tokio::time::timeout_at(wake_at, registration.wait()).await);
+        }
+    }
+
+    /// Returns the response that hands a process to its executor, or `None` if another process should be tried.
+    /// A process that is too large for any response fails, because it would otherwise block its queue.
+    async fn deliver(&self, mut assignment: Assignment) -> Result<Option<ResponsePayload>, ColoniesError> {
+        let process = assignment.process;
+        match self.render_process(process).await {
+            Ok(rendered) => {
+                assignment.is_delivered = true;
+                Ok(rendered.map(|process| ResponsePayload::json(&process)))
+            }
+            Err(error) if !response_budget::reset_account() => Err(error),
+            Err(_) => {
+                let reason = format!(
+                    "The process cannot be assigned, because with its inputs it exceeds the {} MiB that a \
+                     response may hold; pass large data as files",
+                    (response_budget::RESPONSE_BYTES_MAX / response_budget::COPIES_PER_BODY) >> 20
+                );
+                let outcome = ProcessOutcome::Failure { errors: serde_json::json!([reason]).to_string() };
+                self.propose(assignment.executor, JobsAction::Close { process, outcome }).await?;
+                assignment.is_delivered = true;
+                response_budget::reset_account();
+                Ok(None)
+            }
         }
     }
 
@@ -181,26 +239,25 @@ impl ColoniesState {
         }
     }
 
-    /// Proposes an assignment if there is work or the executor must be recorded as alive. Returns `None`
-    /// otherwise.
+    /// Proposes an assignment if there is work or the executor must be recorded as alive.
     async fn try_to_assign(
         self: &Arc<Self>,
         signer: Identity,
         colony: &Name,
         offer: Resources,
         liveness_interval_nanos: u64,
-    ) -> Result<Option<JobsResult>, ColoniesError> {
+    ) -> Result<AssignOutcome, ColoniesError> {
         {
             let tables = self.handle.store().read();
             let (stored, member) = jobs::check_member(&tables, colony, signer, true)?;
-            let ColonyMember::Executor(executor) = member else { return Ok(None) };
+            let ColonyMember::Executor(executor) = member else { return Ok(AssignOutcome::NoWork) };
             let now = super::recurring::now_nanos();
             let seen_recently = now.abs_diff(executor.value.last_seen) < liveness_interval_nanos;
             if seen_recently && stored.value.paused {
-                return Ok(Some(JobsResult::Paused));
+                return Ok(AssignOutcome::Paused);
             }
             if seen_recently && !jobs::has_work(&tables, &executor.value, offer) {
-                return Ok(None);
+                return Ok(AssignOutcome::NoWork);
             }
         }
         let mut attempt = AssignAttempt::default();
@@ -211,14 +268,21 @@ impl ColoniesState {
         // Run in a separate task, so that the process is given back if the client disconnects in the
         // meantime.
         fairness::spawn(async move {
-            let outcome = shared.propose_with_retries(signer, action).await;
-            if let Err(Ok(JobsResult::Assigned(process))) = sender.send(outcome) {
-                // If this fails, the process eventually times out on that executor.
-                let _ = shared.propose_with_retries(signer, JobsAction::Unassign { process, attempt }).await;
-            }
+            let result = shared.propose_with_retries(signer, action).await;
+            drop(sender.send(result.map(|result| match result {
+                JobsResult::Assigned(process) => AssignOutcome::Assigned(Assignment {
+                    shared,
+                    executor: signer,
+                    process,
+                    attempt,
+                    is_delivered: false,
+                }),
+                JobsResult::Paused => AssignOutcome::Paused,
+                _ => AssignOutcome::NoWork,
+            })));
         });
         let outcome = outcome.await.map_err(|_| ColoniesError::new(503, "the server is stopping"))?;
-        Ok(Some(outcome?))
+        Ok(outcome?)
     }
 
     /// Proposes an idempotent action, retrying through a leader change.
@@ -343,12 +407,10 @@ impl ColoniesState {
             all
         };
         let mut numbers = Vec::new();
-        if count > 0 {
-            jobs::visit_processes(&self.handle.store().read(), &filter, |number| {
-                numbers.push(number);
-                if numbers.len() == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            });
-        }
+        self.scan(|tables, cursor| {
+            jobs::visit_processes(tables, &filter, cursor, |number| push_up_to(&mut numbers, number, count));
+        })
+        .await;
         Ok(ResponsePayload::json(&self.render_processes(&numbers).await?))
     }
 
@@ -378,30 +440,27 @@ impl ColoniesState {
         let since = super::recurring::now_nanos().saturating_sub(secs.saturating_mul(1_000_000_000));
         let executor = call.message.text("executorid");
         let mut numbers = Vec::new();
-        {
-            let tables = self.handle.store().read();
+        self.scan(|tables, cursor| {
             let matches_executor = |process: &Process| {
-                let assigned = process.executor.and_then(|number| jobs::get::<Executor>(&tables, number));
+                let assigned = process.executor.and_then(|number| jobs::get::<Executor>(tables, number));
                 executor.is_empty()
                     || assigned.is_some_and(|assigned| assigned.value.id.to_string() == executor)
             };
             // Waiting processes are listed by priority rather than by time.
             let listed_since = if state == ProcessState::Waiting { 0 } else { since };
             let filter = ListFilter { since: listed_since, ..ListFilter::all(colony, state) };
-            jobs::visit_processes(&tables, &filter, |number| {
-                let process = jobs::get_process(&tables, number);
-                if process.is_some_and(|process| {
+            jobs::visit_processes(tables, &filter, cursor, |number| {
+                let is_match = jobs::get_process(tables, number).is_some_and(|process| {
                     process.submitted.max(process.ended) >= since && matches_executor(&process)
-                }) {
-                    numbers.push(number);
-                }
-                if numbers.len() as i64 == COUNT_MAX {
-                    ControlFlow::Break(())
+                });
+                if is_match {
+                    push_up_to(&mut numbers, number, COUNT_MAX as usize)
                 } else {
                     ControlFlow::Continue(())
                 }
             });
-        }
+        })
+        .await;
         Ok(ResponsePayload::json(&self.render_processes(&numbers).await?))
     }
 
@@ -467,11 +526,7 @@ impl ColoniesState {
                 _ => None,
             })
         })?;
-        let all = self.attributes_of(process).await?;
-        let added = all.iter().find(|candidate| {
-            candidate.key == attribute.key && candidate.attributetype == attribute.attributetype
-        });
-        Ok(ResponsePayload::json(&added.unwrap_or(&attribute)))
+        Ok(ResponsePayload::json(&self.complete_attribute(process, attribute)))
     }
 
     pub(super) async fn attribute(&self, call: &SignedCall) -> HandlerResult {
@@ -481,7 +536,7 @@ impl ColoniesState {
         let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.id_salt());
         let number = jobs::process_of_attribute(&self.handle.store().read(), parsed)
             .unwrap_or_else(|| parsed.unverified_number(salt));
-        let process = jobs::get_process(&self.handle.store().read(), number).ok_or_else(missing)?;
+        let process = jobs::visible_process(&self.handle.store().read(), number).ok_or_else(missing)?;
         self.check_member(call.signer, &self.colony_name(process.colony), true)?;
         let all = self.attributes_of(number).await?;
         all.iter()

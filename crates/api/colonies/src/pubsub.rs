@@ -20,7 +20,7 @@ use super::dispatch::SignedCall;
 use super::envelope::{self, ResponsePayload};
 use super::error::ColoniesError;
 use super::processes::state_of;
-use super::response_budget::with_accounting;
+use super::response_budget::{self, with_accounting};
 
 /// The maximum size of a subscription request, which contains only a few names.
 pub(super) const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -112,12 +112,15 @@ async fn subscribe(
     call: SignedCall,
     to: WebSocketSender,
 ) -> Result<(), SubscriptionEnd> {
-    match call.kind.as_str() {
-        PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
-        "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
-        "subscribechannelmsg" => shared.follow_channel(&call, &to).await,
-        other => Err(ColoniesError::new(403, format!("{other:?} is not a subscription type")).into()),
-    }
+    with_accounting(async {
+        match call.kind.as_str() {
+            PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
+            "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
+            "subscribechannelmsg" => shared.follow_channel(&call, &to).await,
+            other => Err(ColoniesError::new(403, format!("{other:?} is not a subscription type")).into()),
+        }
+    })
+    .await
 }
 
 /// The events of one subscription, until its deadline.
@@ -163,7 +166,7 @@ impl ColoniesState {
         to: &WebSocketSender,
     ) -> Result<(), SubscriptionEnd> {
         self.check_still_authorized(call, process)?;
-        let Some(process) = with_accounting(self.render_process(process)).await? else { return Ok(()) };
+        let Some(process) = self.render_process(process).await? else { return Ok(()) };
         self.send(process, PROCESS_PAYLOAD_TYPE, to).await
     }
 
@@ -177,8 +180,7 @@ impl ColoniesState {
         let text =
             envelope::serialize(&Ok(ResponsePayload::json(&payload).with_default_kind(kind.to_owned())));
         drop(payload);
-        let _reservation = self.response_budget.reserve(text.len()).map_err(ColoniesError::from)?;
-        Ok(to.send_text(text.as_bytes()).await?)
+        Ok(to.send_text(&self.hand_over_reservation(text)?).await?)
     }
 
     /// Sends the process if it is in the requested state, and again each time that it enters that state.
@@ -188,7 +190,7 @@ impl ColoniesState {
         let target = requested_state(call)?;
         let (number, _) = self.authorized_process(call, missing()).await?;
         let is_in_state = || {
-            let process = jobs::get_process(&self.handle.store().read(), number);
+            let process = jobs::visible_process(&self.handle.store().read(), number);
             process.map(|process| process.state == target).ok_or_else(missing)
         };
         let mut was_sent = is_in_state()?;
@@ -236,6 +238,7 @@ impl ColoniesState {
     async fn follow_channel(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let mut subscription = EventSubscription::new(self, call)?;
         let (process, channel) = self.readable_channel(call).await?;
+        response_budget::reset_account();
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         loop {
             after += self.send_entries(call, process, &channel, after, to).await?;
@@ -265,8 +268,7 @@ impl ColoniesState {
         let mut sent = 0;
         loop {
             self.check_still_authorized(call, process)?;
-            let entries =
-                with_accounting(self.render_entries(process, channel, after + sent, ENTRIES_MAX)).await?;
+            let entries = self.render_entries(process, channel, after + sent, ENTRIES_MAX).await?;
             if entries.is_empty() {
                 return Ok(sent);
             }

@@ -12,14 +12,13 @@ use quorate_models::jobs::{
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
+use super::listing::ObjectQuery;
 use super::message::name;
 use super::processes::count;
 use super::{ColoniesState, specs};
 
 /// The maximum number of arguments that a generator may collect.
-const TRIGGER_MAX: i64 = 10_000;
-/// The maximum total size of a generator's arguments, summed over the copies that the root processes receive.
-const ARGUMENTS_BYTES_MAX: usize = 64 << 20;
+const TRIGGER_MAX: i64 = jobs::GENERATOR_ARGUMENTS_MAX as i64;
 /// The polling period of the Colonies server in milliseconds. It is still reported to clients, although
 /// Quorate does not poll.
 const CHECKER_PERIOD: i64 = 1000;
@@ -150,7 +149,8 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
-        for cron in self.list_objects::<jobs::Cron>(number, b"").iter().take(count(call)?) {
+        let query = ObjectQuery { max: count(call)?, ..ObjectQuery::all(number, b"") };
+        for cron in &self.select_objects(query, |_| true).await? {
             rendered.push(self.render_cron(&colony, cron).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -160,6 +160,9 @@ impl ColoniesState {
     pub(super) async fn run_cron(&self, call: &SignedCall) -> HandlerResult {
         let missing = "Failed to run cron, cron is nil";
         let (colony, cron) = self.authorized_object::<jobs::Cron>(call, "cronid", missing).await?;
+        self.reserve_ahead(
+            cron.body.map_or(0, |body| body.len as usize) * super::response_budget::COPIES_PER_BODY,
+        )?;
         let awaited = cron.value.previous.filter(|_| cron.value.waits_for_previous);
         let awaited = awaited.and_then(|graph| jobs::get_graph(&self.handle.store().read(), graph));
         if awaited.is_none_or(|graph| graph.is_finished()) {
@@ -228,7 +231,9 @@ impl ColoniesState {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("generatorname")?);
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
-        let generators = self.list_objects::<jobs::Generator>(number, &name.key());
+        let generators = self
+            .select_objects(ObjectQuery { max: 1, ..ObjectQuery::all(number, &name.key()) }, |_| true)
+            .await?;
         let generator = generators.first();
         let generator = generator
             .ok_or_else(|| ColoniesError::new(500, "Failed to resolve generator, generator is nil"))?;
@@ -240,7 +245,8 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
-        for generator in self.list_objects::<jobs::Generator>(number, b"").iter().take(count(call)?) {
+        let query = ObjectQuery { max: count(call)?, ..ObjectQuery::all(number, b"") };
+        for generator in &self.select_objects(query, |_| true).await? {
             rendered.push(self.render_generator(&colony, generator).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -249,16 +255,12 @@ impl ColoniesState {
     async fn check_argument(&self, call: &SignedCall, bytes: usize) -> Result<(), ColoniesError> {
         let missing = "Failed to increment generator, generator is nil";
         let (_, stored) = self.authorized_object::<jobs::Generator>(call, "generatorid", missing).await?;
-        let roots = match stored.body {
-            Some(body) => WorkflowTemplate::decode(&self.load_uncounted(body).await?).root_count(),
-            None => 1,
-        };
         let trigger = stored.value.trigger.max(1);
-        let bytes_max = ARGUMENTS_BYTES_MAX / trigger as usize / roots;
+        let bytes_max = argument_bytes_max(trigger);
         if bytes > bytes_max {
             return Err(ColoniesError::bad_request(format!(
                 "the argument is {bytes} bytes long; a generator that passes {trigger} arguments to \
-                 {roots} processes accepts at most {bytes_max} bytes each"
+                 its workflow accepts at most {bytes_max} bytes each"
             )));
         }
         Ok(())
@@ -268,8 +270,8 @@ impl ColoniesState {
         let generator = self.resolve_id(call.message.text("generatorid"));
         let argument = serde_json::to_string(call.message.text("arg")).expect("a string is serializable");
         let existing = jobs::get::<jobs::Generator>(&self.handle.store().read(), generator);
-        let trigger = existing.map_or(TRIGGER_MAX as usize, |stored| stored.value.trigger.max(1) as usize);
-        if argument.len() > ARGUMENTS_BYTES_MAX / trigger / jobs::GRAPH_PROCESSES_MAX {
+        let trigger = existing.map_or(TRIGGER_MAX as u32, |stored| stored.value.trigger);
+        if argument.len() > argument_bytes_max(trigger) {
             self.check_argument(call, argument.len()).await?;
         }
         let packed = self.propose(call.signer, JobsAction::Pack { generator, argument }).await;
@@ -291,6 +293,11 @@ impl ColoniesState {
         })?;
         Ok(ResponsePayload::done())
     }
+}
+
+/// Returns the size up to which `trigger` arguments, each with a separator, fit in the input of one workflow.
+fn argument_bytes_max(trigger: u32) -> usize {
+    (jobs::START_INPUT_BYTES_MAX / trigger.max(1) as usize).saturating_sub(1)
 }
 
 fn not_found_error(rejection: &JobsRejection, message: &str) -> Option<ColoniesError> {

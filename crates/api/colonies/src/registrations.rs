@@ -1,7 +1,5 @@
 //! Handlers for executors, users, locations and functions.
 
-use std::ops::ControlFlow;
-
 use quorate_colonies_wire::format_time;
 use quorate_colonies_wire::objects::{self, Allocations, Capabilities};
 use quorate_models::jobs::{
@@ -34,25 +32,11 @@ impl ColoniesState {
         location: Option<BodyLocation>,
     ) -> Result<T, ColoniesError> {
         let Some(location) = location else { return Ok(T::default()) };
-        let body = self.load_uncounted(location).await?;
-        self.reserve_loaded(quorate_net::json::estimated_tree_bytes(&body))?;
+        let body = self.load(location).await?;
+        self.reserve_bytes(quorate_net::json::estimated_tree_bytes(&body).saturating_sub(body.len()))?;
         // If another version wrote an incompatible document, the object's other fields should still be
         // returned.
         Ok(serde_json::from_slice(&body).unwrap_or_default())
-    }
-
-    /// Returns the objects of one kind in a colony whose keys start with `prefix`.
-    pub(super) fn list_objects<O: NamedObject>(
-        &self,
-        colony: ObjectNumber,
-        prefix: &[u8],
-    ) -> Vec<StoredObject<O>> {
-        let mut items = Vec::new();
-        jobs::list::<O>(&self.handle.store().read(), colony, prefix, |stored| {
-            items.push(stored);
-            ControlFlow::Continue(())
-        });
-        items
     }
 
     pub(super) fn find_object<O: NamedObject>(
@@ -142,7 +126,7 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
-        for executor in self.list_objects::<jobs::Executor>(number, b"") {
+        for executor in self.list_objects::<jobs::Executor>(number, b"").await? {
             rendered.push(self.render_executor(&colony, &executor).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -162,8 +146,8 @@ impl ColoniesState {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("executorid"));
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
-        let mut executors = self.list_objects::<jobs::Executor>(number, b"").into_iter();
-        let stored = executors.find(|executor| executor.value.id.to_string() == id);
+        let stored =
+            self.first_object(number, |executor: &jobs::Executor| executor.id.to_string() == id).await?;
         let stored = stored
             .ok_or_else(|| ColoniesError::not_found("Failed to get executor by ID, executor is nil"))?;
         Ok(ResponsePayload::json(&self.render_executor(&colony, &stored).await?))
@@ -302,7 +286,7 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
-        for user in self.list_objects::<jobs::User>(number, b"") {
+        for user in self.list_objects::<jobs::User>(number, b"").await? {
             rendered.push(self.render_user(&colony, &user).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -321,10 +305,7 @@ impl ColoniesState {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("userid"));
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, false)?;
-        let user = self
-            .list_objects::<jobs::User>(number, b"")
-            .into_iter()
-            .find(|user| user.value.id.to_string() == id);
+        let user = self.first_object(number, |user: &jobs::User| user.id.to_string() == id).await?;
         let user = user.ok_or_else(|| ColoniesError::not_found("Failed to get user by ID, user is nil"))?;
         Ok(ResponsePayload::json(&self.render_user(&colony, &user).await?))
     }
@@ -388,7 +369,7 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, false)?;
         let mut rendered = Vec::new();
-        for location in self.list_objects::<jobs::Location>(number, b"") {
+        for location in self.list_objects::<jobs::Location>(number, b"").await? {
             rendered.push(self.render_location(&colony, &location).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -499,7 +480,7 @@ impl ColoniesState {
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let prefix = if executor.is_empty() { Vec::new() } else { executor.key() };
         let mut rendered = Vec::new();
-        for function in self.list_objects::<jobs::Function>(number, &prefix) {
+        for function in self.list_objects::<jobs::Function>(number, &prefix).await? {
             rendered.push(self.render_function(&colony, &function).await?);
         }
         Ok(ResponsePayload::json(&rendered))

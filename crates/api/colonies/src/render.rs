@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 
 use quorate_colonies_wire::format_time;
 use quorate_colonies_wire::objects::{
-    Attribute, FunctionSpec, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph,
-    attribute_type,
+    Attribute, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph, attribute_type,
 };
 use quorate_models::jobs::{
     self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome,
-    ProcessState, Salt,
+    ProcessState, Salt, StartInput,
 };
 use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
@@ -18,8 +17,14 @@ use serde_json::value::RawValue;
 
 use super::ColoniesState;
 use super::error::ColoniesError;
+use super::response_budget::COPIES_PER_BODY;
 
 const EMPTY_ARRAY: &str = "[]";
+/// The number of a workflow's processes that are read under one lock. A submitted workflow has fewer.
+const NODES_PER_PAGE: usize = 1024;
+/// A closed process is rendered without its parents' outputs if they exceed this size. Otherwise neither the
+/// process nor any list that contains it could be read.
+const CLOSED_INPUT_BYTES_MAX: u64 = 64 << 20;
 
 /// A process as it is sent to clients. JSON that a client supplied is passed through verbatim.
 #[derive(Serialize)]
@@ -54,6 +59,7 @@ struct ProcessSnapshot {
     process: Process,
     body: BodyLocation,
     outcome: Option<BodyLocation>,
+    start_input: Option<BodyLocation>,
     executor: Option<Identity>,
     attributes: Vec<(u8, String, BodyLocation)>,
     parents: Vec<ObjectNumber>,
@@ -69,13 +75,18 @@ impl ProcessSnapshot {
             Some(_) => jobs::parents_and_children(tables, number),
             None => (Vec::new(), Vec::new()),
         };
-        let parent_outcomes = match process.state {
+        let mut parent_outcomes = match process.state {
             ProcessState::Waiting => Vec::new(),
             _ => parents.iter().filter_map(|parent| jobs::outcome(tables, *parent)).collect(),
         };
+        let input_bytes: u64 = parent_outcomes.iter().map(|body: &BodyLocation| u64::from(body.len)).sum();
+        if process.state.is_closed() && input_bytes > CLOSED_INPUT_BYTES_MAX {
+            parent_outcomes.clear();
+        }
         Some(Self {
             body,
             outcome: jobs::outcome(tables, number),
+            start_input: jobs::start_input(tables, &process),
             executor: process
                 .executor
                 .and_then(|executor| Some(jobs::get::<Executor>(tables, executor)?.value.id)),
@@ -101,27 +112,39 @@ fn raw(text: &str) -> &RawValue {
 }
 
 impl ColoniesState {
+    /// Reads the rows of a process, after reserving memory for its attributes, parents and children.
+    async fn snapshot_of(&self, number: ObjectNumber) -> Result<Option<ProcessSnapshot>, ColoniesError> {
+        let parts = jobs::process_part_count(&self.handle.store().read(), number);
+        self.reserve_parts(parts).await?;
+        Ok(ProcessSnapshot::new(&self.handle.store().read(), number))
+    }
+
     /// Returns the JSON of a process, or `None` if it does not exist.
     pub(super) async fn render_process(
         &self,
         number: ObjectNumber,
     ) -> Result<Option<Box<RawValue>>, ColoniesError> {
         let _pin = self.handle.store().pin();
-        let (snapshot, salt) = {
-            let tables = self.handle.store().read();
-            (ProcessSnapshot::new(&tables, number), jobs::meta(&tables).unwrap_or_default().salt)
-        };
-        let Some(snapshot) = snapshot else { return Ok(None) };
-        let submitted = ProcessBody::decode(&self.load(snapshot.body).await?);
-        let mut inputs = vec![submitted.input.clone()];
+        let Some(snapshot) = self.snapshot_of(number).await? else { return Ok(None) };
+        let inputs = snapshot.start_input.iter().chain(&snapshot.parent_outcomes);
+        self.reserve_bodies(inputs.chain([&snapshot.body]))?;
+        let submitted = ProcessBody::decode(&self.load_uncounted(snapshot.body).await?);
+        let (mut inputs, mut arguments) = (vec![submitted.input.clone()], None);
+        if let Some(location) = snapshot.start_input {
+            match StartInput::decode(&self.load_uncounted(location).await?) {
+                StartInput::Outputs(outputs) => inputs.push(outputs),
+                StartInput::Arguments(json) => arguments = Some(json),
+            }
+        }
         for location in &snapshot.parent_outcomes {
-            if let ProcessOutcome::Success { output: out } =
-                ProcessOutcome::decode(&self.load(*location).await?)
+            if let ProcessOutcome::Success { output } =
+                ProcessOutcome::decode(&self.load_uncounted(*location).await?)
             {
-                inputs.push(out);
+                inputs.push(output);
             }
         }
         let input = jobs::concat_json_arrays(inputs.iter().map(String::as_str));
+        drop(inputs);
         let (mut out, mut errors) = (String::new(), String::new());
         if let Some(location) = snapshot.outcome {
             match ProcessOutcome::decode(&self.load(location).await?) {
@@ -129,8 +152,8 @@ impl ColoniesState {
                 ProcessOutcome::Failure { errors: text } => errors = text,
             }
         }
-        let attributes = self.render_attributes(salt, number, &snapshot, &submitted).await?;
-        let spec = spec_of(&submitted);
+        let attributes = self.render_attributes(self.id_salt(), number, &snapshot, &submitted).await?;
+        let spec = spec_of(&submitted.spec, arguments.as_deref());
         let process = &snapshot.process;
         let ids = |numbers: &[ObjectNumber]| numbers.iter().map(|number| self.object_id(*number)).collect();
         let rendered = ProcessJson {
@@ -149,7 +172,7 @@ impl ColoniesState {
             retries: process.retries,
             attributes,
             spec: raw(&spec),
-            waitforparents: process.waits_for_parents,
+            waitforparents: process.open_parents > 0,
             parents: ids(&snapshot.parents),
             children: ids(&snapshot.children),
             processgraphid: process.graph.map(|graph| self.object_id(graph)).unwrap_or_default(),
@@ -173,7 +196,7 @@ impl ColoniesState {
         if variables.is_empty() && snapshot.attributes.is_empty() {
             return Ok(Vec::new());
         }
-        self.reserve_parts(variables.len() + snapshot.attributes.len()).await?;
+        self.reserve_parts(variables.len()).await?;
         let graph = snapshot.process.graph.map(|graph| self.object_id(graph)).unwrap_or_default();
         let (process, colony) = (self.object_id(number), self.colony_name(snapshot.process.colony));
         // Environment variables are not indexed, so their IDs must encode the process.
@@ -202,11 +225,24 @@ impl ColoniesState {
         Ok(attributes)
     }
 
+    /// Fills in the fields of a newly added attribute that depend on its process.
+    pub(super) fn complete_attribute(&self, number: ObjectNumber, attribute: Attribute) -> Attribute {
+        let Some(process) = jobs::get_process(&self.handle.store().read(), number) else { return attribute };
+        let targetid = self.object_id(number);
+        Attribute {
+            attributeid: jobs::attribute_id(&targetid, &attribute.key, attribute.attributetype).to_string(),
+            targetid,
+            targetprocessgraphid: process.graph.map(|graph| self.object_id(graph)).unwrap_or_default(),
+            targetcolonyname: self.colony_name(process.colony).to_string(),
+            state: process.state as i64,
+            ..attribute
+        }
+    }
+
     /// Returns all attributes of a process.
     pub(super) async fn attributes_of(&self, number: ObjectNumber) -> Result<Vec<Attribute>, ColoniesError> {
         let _pin = self.handle.store().pin();
-        let snapshot = ProcessSnapshot::new(&self.handle.store().read(), number);
-        let Some(snapshot) = snapshot else { return Ok(Vec::new()) };
+        let Some(snapshot) = self.snapshot_of(number).await? else { return Ok(Vec::new()) };
         let submitted = ProcessBody::decode(&self.load(snapshot.body).await?);
         self.render_attributes(self.id_salt(), number, &snapshot, &submitted).await
     }
@@ -230,17 +266,25 @@ impl ColoniesState {
         number: ObjectNumber,
     ) -> Result<Option<ProcessGraph>, ColoniesError> {
         let _pin = self.handle.store().pin();
-        let (graph, body, members) = {
+        let (graph, body, numbers) = {
             let tables = self.handle.store().read();
             let Some((graph, body)) = jobs::graph_and_body(&tables, number) else { return Ok(None) };
-            (graph, body, DiagramNode::of_graph(&tables, number))
+            (graph, body, jobs::members_of_graph(&tables, number))
         };
-        self.reserve_parts(members.iter().map(|member| 1 + member.children.len()).sum()).await?;
+        self.reserve_parts(numbers.len()).await?;
+        let mut members = Vec::with_capacity(numbers.len());
+        for page in numbers.chunks(NODES_PER_PAGE) {
+            let nodes = DiagramNode::read(&self.handle.store().read(), page);
+            self.reserve_parts(nodes.iter().map(|node| node.children.len()).sum()).await?;
+            members.extend(nodes);
+            tokio::task::coop::consume_budget().await;
+        }
         let initiator = GraphBody::decode(&self.load(body).await?);
         let mut nodes = HashMap::new();
         for mut member in members.clone() {
             let submitted = ProcessBody::decode(&self.load_uncounted(member.body).await?);
             member.label = node_name(&submitted.spec);
+            self.reserve_bytes(member.label.len().saturating_sub(jobs::NAME_BYTES_MAX) * COPIES_PER_BODY)?;
             nodes.insert(member.number, member);
         }
         Ok(Some(lay_out(self, colony, number, &graph, &initiator, &members, &nodes)))
@@ -248,16 +292,13 @@ impl ColoniesState {
 }
 
 /// Returns the specification, with its arguments replaced by a generator's if there are any.
-fn spec_of(submitted: &ProcessBody) -> Cow<'_, str> {
-    if submitted.arguments.is_empty() {
-        return Cow::Borrowed(&submitted.spec);
-    }
-    let Ok(mut spec) = serde_json::from_str::<FunctionSpec>(&submitted.spec) else {
-        return Cow::Borrowed(&submitted.spec);
+fn spec_of<'a>(spec: &'a str, arguments: Option<&str>) -> Cow<'a, str> {
+    let Some(arguments) = arguments else { return Cow::Borrowed(spec) };
+    let Ok(mut fields) = serde_json::from_str::<BTreeMap<String, &RawValue>>(spec) else {
+        return Cow::Borrowed(spec);
     };
-    spec.args = serde_json::from_str(&submitted.arguments).unwrap_or_default();
-    spec.kwargs.clear();
-    Cow::Owned(serde_json::to_string(&spec).expect("the specification is serializable"))
+    fields.extend([("args".to_owned(), raw(arguments)), ("kwargs".to_owned(), raw("{}"))]);
+    Cow::Owned(serde_json::to_string(&fields).expect("the specification is serializable"))
 }
 
 fn env_of(spec: &str) -> BTreeMap<Cow<'_, str>, Cow<'_, str>> {
@@ -289,13 +330,13 @@ struct DiagramNode {
 }
 
 impl DiagramNode {
-    fn of_graph(tables: &Tables, graph: ObjectNumber) -> Vec<Self> {
+    fn read(tables: &Tables, numbers: &[ObjectNumber]) -> Vec<Self> {
         let node = |number: ObjectNumber| {
             let (process, body) = jobs::process_and_body(tables, number)?;
             let (parents, children) = jobs::parents_and_children(tables, number);
             Some(Self { number, state: process.state, body, parents, children, label: String::new() })
         };
-        jobs::members_of_graph(tables, graph).into_iter().filter_map(node).collect()
+        numbers.iter().copied().filter_map(node).collect()
     }
 }
 

@@ -136,6 +136,9 @@ fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<Cluste
     if let Some(open) = number(lookup, "COLONIES_OPEN_PROCESSES")? {
         policy.open_max = open;
     }
+    if let Some(objects) = number(lookup, "COLONIES_OBJECTS")? {
+        policy.objects_max = objects;
+    }
     policy.logs_max = number(lookup, "COLONIES_RETENTION_LOGS")?.unwrap_or(policy.logs_max);
     policy.history_bytes_max = number(lookup, "COLONIES_RETENTION_BYTES")?.unwrap_or(0);
     policy.lease_secs = number(lookup, "COLONIES_EXECUTOR_LEASE")?.unwrap_or(policy.lease_secs);

@@ -16,9 +16,12 @@ use quorate_replica::VisibleState;
 use tokio::sync::{Notify, broadcast, watch};
 
 use super::ColoniesState;
+use super::error::ColoniesError;
 
 /// The maximum number of events by which a subscriber may lag.
 const SUBSCRIBER_LAG_MAX: usize = 1024;
+/// The maximum number of waiting requests for one executor type of one colony.
+const GROUP_WAITERS_MAX: usize = 16_384;
 
 /// Identifies a group of interchangeable executors by colony and executor type.
 type WaiterGroup = (ObjectNumber, Name);
@@ -112,15 +115,20 @@ impl WaiterRegistry {
         shared: &'a ColoniesState,
         executor: &Executor,
         offer: Resources,
-    ) -> WaiterRegistration<'a> {
+    ) -> Result<WaiterRegistration<'a>, ColoniesError> {
         let (group, notify) = ((executor.colony, executor.kind.clone()), Arc::<Notify>::default());
         let (name, location) = (executor.name.clone(), executor.location.to_lowercase());
         let waiter = Waiter { name, location, offer, notify: Arc::clone(&notify), woken_for: None };
         let mut state = self.lock_for_registration(shared);
+        if state.groups.get(&group).is_some_and(|waiters| waiters.len() >= GROUP_WAITERS_MAX) {
+            let message =
+                format!("{GROUP_WAITERS_MAX} executors of this type are already waiting on this server");
+            return Err(ColoniesError::new(429, format!("{message}; use another server or retry later")));
+        }
         state.last_ticket += 1;
         let ticket = state.last_ticket;
         state.groups.entry(group.clone()).or_default().insert(ticket, waiter);
-        WaiterRegistration { shared, group, ticket, notify, requesting: None }
+        Ok(WaiterRegistration { shared, group, ticket, notify, requesting: None })
     }
 
     /// Subscribes to all future events.

@@ -9,7 +9,7 @@ use super::object_rows::{Colony, Executor, ExecutorState, User};
 use super::objects::{StoredObject, find, get};
 use super::query::meta;
 use super::rows::Name;
-use super::tables::JOBS_IDENTITIES;
+use super::tables::{JOBS_IDENTITIES, JOBS_OBJECTS};
 
 /// The reason why access is denied. The messages match those of the Colonies server.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,6 +56,12 @@ pub(super) fn colony(tables: &Tables, name: &Name) -> Result<StoredObject<Colony
     }
     let stored = find::<Colony>(tables, ObjectNumber(0), &Name::keys(&[name]));
     stored.ok_or_else(|| AccessDenied::NoColony(name.clone()))
+}
+
+/// Returns whether the colony that an object names still exists. The objects of a removed colony stay in the
+/// tables until they are swept.
+pub(super) fn colony_exists(tables: &Tables, colony: ObjectNumber) -> bool {
+    tables.get(JOBS_OBJECTS, &colony.key()).is_some()
 }
 
 pub fn check_colony_owner(

@@ -1,32 +1,43 @@
-//! The context in which one command, or one slice of it, is applied to the tables.
+//! The context in which one command is applied to the tables.
 //!
-//! Invariant: an action performs every check that could reject it, and requests every body that it needs,
-//! before it changes anything.
+//! Invariants:
+//!
+//! - An action performs every check that could reject it, and requests every body that it needs, before it
+//!   changes anything.
+//! - A command is applied in one step. Work that exceeds its budget continues as a stored task.
 
 use bytes::Bytes;
 use quorate_store::{BodyLocation, Tables};
 
 use super::access::{self, AccessDenied, ColonyMember};
 use super::feed::JobsEvent;
+use super::graph::ProcessGraph;
 use super::ids::{Identity, ObjectNumber};
 use super::object_rows::Colony;
 use super::objects::{self, ObjectKind, StoredObject};
 use super::process::Process;
-use super::query::{JobsMeta, get_process, meta};
+use super::query::{JobsMeta, meta, visible_graph, visible_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows;
-use crate::{ApplyCursor, EntryTimestamps, SLICE_RECORDS_MAX};
+use super::tasks::TaskCause;
+use crate::{ApplyCursor, EntryTimestamps};
 
-/// One more record than a slice can remove. Listing this many guarantees that the slice ends early if any
-/// remain, and the next slice lists the rest.
-pub(super) const SLICE_OVERFLOW_COUNT: usize = SLICE_RECORDS_MAX + 1;
+/// The work after which a command stores its unfinished tasks. One unit is about one row that is written.
+pub const STEP_WORK_MAX: u64 = 8192;
+/// The number of body bytes that count as one unit of work.
+const BYTES_PER_WORK_UNIT: usize = 1024;
+
+/// The command's work budget is spent.
+#[derive(Debug)]
+pub(super) struct BudgetSpent;
+
+/// The outcome of running a task: it has either finished or must continue in a later command.
+pub(super) type StepResult = Result<(), BudgetSpent>;
 
 /// The reason why an action stopped before completing.
 #[derive(Debug)]
 pub(super) enum ActionStop {
     Rejected(JobsRejection),
-    /// The slice has removed as many records as it may. The command continues in another slice.
-    SliceExhausted,
     /// Nothing was changed. These bodies must be loaded first.
     NeedBodies(Vec<BodyLocation>),
 }
@@ -45,7 +56,7 @@ impl<E: Into<JobsRejection>> From<E> for ActionStop {
 
 pub(super) type ActionResult = Result<JobsResult, ActionStop>;
 
-/// Everything that applying one slice of a command needs: the tables, the entry's timestamps, the caller, and
+/// Everything that applying a command needs: the tables, the entry's timestamps, the caller, and
 /// the event output. The actions themselves are functions in the modules of their subjects; `dispatch`
 /// selects one.
 pub(super) struct ApplyContext<'a> {
@@ -56,8 +67,10 @@ pub(super) struct ApplyContext<'a> {
     /// The identity that sent the command.
     pub sender: Identity,
     pub meta: JobsMeta,
-    /// The number of records that this slice may still remove.
-    removals_left: usize,
+    /// The cause to which new tasks are attributed.
+    pub cause: TaskCause,
+    /// The work that the command has done so far.
+    pub work: u64,
 }
 
 impl<'a> ApplyContext<'a> {
@@ -69,7 +82,16 @@ impl<'a> ApplyContext<'a> {
         sender: Identity,
     ) -> Self {
         let meta = meta(tables).unwrap_or_default();
-        Self { tables, timestamps, cursor, events, sender, meta, removals_left: SLICE_RECORDS_MAX }
+        Self {
+            tables,
+            timestamps,
+            cursor,
+            events,
+            sender,
+            meta,
+            cause: TaskCause(timestamps.index.0),
+            work: 0,
+        }
     }
 
     /// Returns the wall clock time of the log entry, in nanoseconds.
@@ -77,27 +99,40 @@ impl<'a> ApplyContext<'a> {
         self.timestamps.wall_time.0
     }
 
-    /// Charges one removed record to the slice's budget, and ends the slice if the budget is exhausted.
-    pub fn charge_record(&mut self) -> Result<(), ActionStop> {
-        self.removals_left = self.removals_left.checked_sub(1).ok_or(ActionStop::SliceExhausted)?;
+    /// Returns the number of the most recently created object.
+    pub fn last_number(&self) -> ObjectNumber {
+        ObjectNumber(self.meta.last_number)
+    }
+
+    /// Counts work that cannot be left for later.
+    pub fn charge(&mut self, units: usize) {
+        self.work += units as u64;
+    }
+
+    /// Counts the work of writing a body.
+    pub fn charge_body(&mut self, body: &[u8]) {
+        self.charge(body.len() / BYTES_PER_WORK_UNIT);
+    }
+
+    /// Counts work that is about to be done, or fails if the budget is already spent.
+    pub fn spend(&mut self, units: usize) -> StepResult {
+        if self.work >= STEP_WORK_MAX {
+            return Err(BudgetSpent);
+        }
+        self.charge(units);
         Ok(())
     }
 
-    /// Runs a removal without ending the slice partway through. Use it only for data that must not be left
-    /// half removed, and no more than one command can create.
-    pub fn atomically(
-        &mut self,
-        remove: impl FnOnce(&mut Self) -> Result<(), ActionStop>,
-    ) -> Result<(), ActionStop> {
-        let removals_left = std::mem::replace(&mut self.removals_left, usize::MAX);
-        let removed = remove(self);
-        self.removals_left = removals_left.saturating_sub(usize::MAX - self.removals_left);
-        removed
+    /// Returns a workflow if the sender is a member of its colony.
+    pub fn authorized_graph(&self, number: ObjectNumber) -> Result<ProcessGraph, ActionStop> {
+        let graph = visible_graph(self.tables, number).ok_or(JobsRejection::NoGraph)?;
+        self.member_of(graph.colony)?;
+        Ok(graph)
     }
 
     /// Returns a process, and the sender as a member of its colony.
     pub fn process_and_member(&self, number: ObjectNumber) -> Result<(Process, ColonyMember), ActionStop> {
-        let process = get_process(self.tables, number).ok_or(JobsRejection::NoProcess)?;
+        let process = visible_process(self.tables, number).ok_or(JobsRejection::NoProcess)?;
         let member = self.member_of(process.colony)?;
         Ok((process, member))
     }

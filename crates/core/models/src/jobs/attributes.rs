@@ -6,12 +6,17 @@ use quorate_store::Tables;
 use sha3::{Digest as _, Sha3_256};
 
 use super::aliases::id_of;
-use super::apply_context::{ActionResult, ActionStop, ApplyContext};
+use super::apply_context::{ActionResult, ApplyContext, StepResult};
 use super::ids::{ObjectId, ObjectNumber};
-use super::lifecycle;
-use super::result::JobsResult;
+use super::process::Process;
+use super::query::get_process;
+use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_ATTRIBUTE_IDS, JOBS_ATTRIBUTES};
+use super::{indexes, lifecycle, space};
+
+/// The maximum accounted size of a process's attributes. Every response that contains the process has them all.
+const ATTRIBUTE_BYTES_MAX: u64 = 16 << 20;
 
 /// Computes an attribute's ID from its process ID, key and kind, in the same way as clients do.
 #[must_use]
@@ -32,7 +37,12 @@ pub(super) fn add_attribute(
     (kind, key): (u8, &Name),
     value: &str,
 ) -> ActionResult {
-    lifecycle::running_process(context, process)?;
+    let running = lifecycle::running_process(context, process)?;
+    let replaced =
+        space::accounted_bytes(context.tables, JOBS_ATTRIBUTES, &attribute_key(process, kind, key));
+    if running.attribute_bytes - replaced + space::accounted_len(value.len()) > ATTRIBUTE_BYTES_MAX {
+        return Err(JobsRejection::TooLarge { what: "bytes of attributes", max: ATTRIBUTE_BYTES_MAX }.into());
+    }
     put_attribute(context, process, (kind, key), value);
     Ok(JobsResult::Done)
 }
@@ -43,29 +53,27 @@ pub(super) fn put_attribute(
     (kind, key): (u8, &Name),
     value: &str,
 ) {
-    let key = [&process.key()[..], &[kind], key.as_str().as_bytes()].concat();
-    rows::put_with_body(context.tables, JOBS_ATTRIBUTES, &key, &[], value.as_bytes());
-    let id = id_of_attribute(context, &key);
+    let id = attribute_id(id_of(context.tables, context.meta.salt, process), key.as_str(), kind.into());
+    let key = attribute_key(process, kind, key);
+    let before = get_process(context.tables, process).expect("an attribute is added to an existing process");
+    let replaced = space::accounted_bytes(context.tables, JOBS_ATTRIBUTES, &key);
+    let attribute_bytes = before.attribute_bytes - replaced + space::accounted_len(value.len());
+    indexes::put_process_row(context.tables, process, &Process { attribute_bytes, ..before });
+    // The row holds the ID, because it cannot be computed once the process and its alias are removed.
+    rows::put_with_body(context.tables, JOBS_ATTRIBUTES, &key, &id.0, value.as_bytes());
     context.tables.put(JOBS_ATTRIBUTE_IDS, &id.0, &process.key(), None);
 }
 
-/// Returns the ID of the attribute with this row key, which consists of process, kind and name.
-fn id_of_attribute(context: &ApplyContext<'_>, key: &[u8]) -> ObjectId {
-    attribute_id(
-        id_of(context.tables, context.meta.salt, ObjectNumber::from_key(key)),
-        &String::from_utf8_lossy(&key[9..]),
-        key[8].into(),
-    )
+fn attribute_key(process: ObjectNumber, kind: u8, key: &Name) -> Vec<u8> {
+    [&process.key()[..], &[kind], key.as_str().as_bytes()].concat()
 }
 
-pub(super) fn remove_attributes(
-    context: &mut ApplyContext<'_>,
-    process: ObjectNumber,
-) -> Result<(), ActionStop> {
-    while let Some(key) = rows::keys_with_prefix(context.tables, JOBS_ATTRIBUTES, &process.key(), 1).pop() {
-        context.charge_record()?;
-        let id = id_of_attribute(context, &key);
-        if process_of_attribute(context.tables, id).is_some() {
+pub(super) fn remove_attributes(context: &mut ApplyContext<'_>, process: ObjectNumber) -> StepResult {
+    while let Some(key) = rows::first_key(context.tables, JOBS_ATTRIBUTES, &process.key()) {
+        context.spend(2)?;
+        let entry = context.tables.get(JOBS_ATTRIBUTES, &key).expect("the key was just returned by a scan");
+        let id: ObjectId = rows::decode(entry.row);
+        if process_of_attribute(context.tables, id) == Some(process) {
             context.tables.remove(JOBS_ATTRIBUTE_IDS, &id.0);
         }
         rows::remove(context.tables, JOBS_ATTRIBUTES, &key);

@@ -12,12 +12,13 @@ use std::ops::ControlFlow;
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::apply_context::{ActionResult, ApplyContext};
+use super::apply_context::{ActionResult, ApplyContext, StepResult};
 use super::ids::ObjectNumber;
 use super::policy::policy;
 use super::result::JobsResult;
 use super::rows;
 use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
+use super::tasks::Task;
 
 const KEY: &[u8] = b"position";
 
@@ -88,11 +89,18 @@ fn drop_oldest(tables: &mut Tables) {
 }
 
 pub(super) fn mark_written(context: &mut ApplyContext<'_>, through: u64) -> ActionResult {
-    for _ in written_position(context.tables)..through.min(last_position(context.tables)) {
-        context.charge_record()?;
+    let through = through.min(last_position(context.tables));
+    Task::TruncateBacklog { through }.start(context, ObjectNumber(0));
+    Ok(JobsResult::Done)
+}
+
+/// Drops the entries up to the position `through`.
+pub(super) fn truncate(context: &mut ApplyContext<'_>, through: u64) -> StepResult {
+    for _ in written_position(context.tables)..through {
+        context.spend(1)?;
         drop_oldest(context.tables);
     }
-    Ok(JobsResult::Done)
+    Ok(())
 }
 
 /// Returns the wall clock time of the oldest backlog entry. Objects that finished at or after it may not be

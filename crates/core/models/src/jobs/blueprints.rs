@@ -4,21 +4,22 @@
 //! One command applies a change together with its consequences: the history entry, the reconciliation
 //! process, and the cron that reconciles periodically.
 
-use std::ops::ControlFlow;
-
-use quorate_store::Tables;
-
 use super::access::{self, AccessDenied};
 use super::apply_context::{ActionResult, ApplyContext};
 use super::command::{JobSpec, JsonDocument, NewBlueprint};
 use super::ids::ObjectNumber;
+use super::indexes::listed_number;
 use super::lifecycle::{self, Initiator, ProcessOrigin};
-use super::object_rows::{Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, Location};
-use super::objects::{self, StoredObject};
+use super::object_rows::{Blueprint, BlueprintChange, BlueprintDefinition, Colony, Location};
+use super::objects::{self, ObjectKind, StoredObject};
+use super::removal::ObjectRemoval;
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::tables::JOBS_OBJECTS;
+use super::tables::{JOBS_NAMES, JOBS_OBJECTS};
 use super::{colonies, crons, numbering};
+
+/// The number of history entries that a blueprint retains.
+const CHANGES_MAX: u64 = 1000;
 
 /// Checks that the sender may manage blueprints, which members and the owner may. The owner's processes are
 /// started in the colony's name.
@@ -49,22 +50,12 @@ pub(super) fn add_definition(
 pub(super) fn remove_definition(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let definition = colonies::find_by_name::<BlueprintDefinition>(context.tables, colony, name)?;
-    let remaining =
-        count_blueprints(context.tables, colony, |blueprint| blueprint.kind == definition.value.kind);
+    let remaining = objects::count_grouped::<Blueprint>(context.tables, colony, &definition.value.kind.key());
     if remaining > 0 {
         return Err(JobsRejection::InUse(remaining).into());
     }
     objects::remove(context.tables, &definition);
     Ok(JobsResult::Done)
-}
-
-fn count_blueprints(tables: &Tables, colony: ObjectNumber, is_match: impl Fn(&Blueprint) -> bool) -> u64 {
-    let mut count = 0;
-    objects::list::<Blueprint>(tables, colony, b"", |blueprint| {
-        count += u64::from(is_match(&blueprint.value));
-        ControlFlow::Continue(())
-    });
-    count
 }
 
 pub(super) fn add_blueprint(context: &mut ApplyContext<'_>, new: &NewBlueprint) -> ActionResult {
@@ -112,10 +103,11 @@ fn start_reconciliation(
         time_ns: context.now(),
         author: context.sender,
     };
+    trim_history(context, colony, number);
     let entry = numbering::next_number(context);
     objects::add(context.tables, entry, &change, new.change.0.as_bytes());
-    if let Some(cron) =
-        new.cron.as_ref().filter(|cron| crons_named(context.tables, colony, &cron.name).is_empty())
+    if let Some(cron) = &new.cron
+        && objects::count_with_prefix(context.tables, ObjectKind::Cron, colony, &cron.name.key()) == 0
     {
         crons::create_cron(context, colony, cron, initiator.name.clone());
     }
@@ -124,13 +116,15 @@ fn start_reconciliation(
     }
 }
 
-fn crons_named(tables: &Tables, colony: ObjectNumber, name: &Name) -> Vec<StoredObject<Cron>> {
-    let mut crons = Vec::new();
-    objects::list::<Cron>(tables, colony, &Name::keys(&[name]), |cron| {
-        crons.push(cron);
-        ControlFlow::Continue(())
-    });
-    crons
+/// Removes the oldest history entry of a blueprint that has no capacity for another.
+fn trim_history(context: &mut ApplyContext<'_>, colony: ObjectNumber, blueprint: ObjectNumber) {
+    let prefix = objects::name_prefix(ObjectKind::BlueprintChange, colony, &blueprint.key());
+    if rows::count_with_prefix(context.tables, JOBS_NAMES, &prefix) >= CHANGES_MAX
+        && let Some(key) = rows::first_key(context.tables, JOBS_NAMES, &prefix)
+        && let Some(oldest) = objects::get::<BlueprintChange>(context.tables, listed_number(&key))
+    {
+        objects::remove(context.tables, &oldest);
+    }
 }
 
 pub(super) fn update_blueprint(context: &mut ApplyContext<'_>, new: &NewBlueprint) -> ActionResult {
@@ -167,7 +161,7 @@ pub(super) fn replace_blueprint_document(
     Ok(JobsResult::Done)
 }
 
-/// Removes a blueprint. If it was the last of its kind at its location, also removes the crons that
+/// Removes a blueprint and its history. If it was the last of its kind at its location, also removes the crons that
 /// reconciled them.
 pub(super) fn remove_blueprint(
     context: &mut ApplyContext<'_>,
@@ -178,14 +172,13 @@ pub(super) fn remove_blueprint(
     let (colony, initiator) = authorize_blueprint_change(context, colony)?;
     let blueprint = colonies::find_by_name::<Blueprint>(context.tables, colony.number, name)?;
     objects::remove(context.tables, &blueprint);
-    let is_match =
-        |other: &Blueprint| other.kind == blueprint.value.kind && other.location == blueprint.value.location;
-    if count_blueprints(context.tables, colony.number, is_match) == 0 {
-        let name = reconcile_cron_name(&blueprint.value.kind, &blueprint.value.location);
-        for cron in name.map(|name| crons_named(context.tables, colony.number, &name)).unwrap_or_default() {
-            crons::drop_cron(context.tables, &cron);
-        }
+    let Blueprint { kind, location, .. } = &blueprint.value;
+    if objects::count_grouped::<Blueprint>(context.tables, colony.number, &Name::keys(&[kind, location])) == 0
+        && let Ok(name) = reconcile_cron_name(kind, location)
+    {
+        ObjectRemoval::start(context, ObjectKind::Cron, colony.number, &name.key());
     }
+    ObjectRemoval::start(context, ObjectKind::BlueprintChange, colony.number, &blueprint.number.key());
     if let Some(job) = job {
         lifecycle::create(context, colony.number, job, &initiator, &ProcessOrigin::default());
     }

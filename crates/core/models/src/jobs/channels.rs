@@ -16,6 +16,8 @@ use super::tables::{JOBS_CHANNELS, JOBS_PROCESSES};
 
 /// The maximum number of entries in one channel.
 pub const CHANNEL_ENTRIES_MAX: u64 = 10_000;
+/// The maximum number of entries in all channels of one process.
+const PROCESS_ENTRIES_MAX: u64 = 10 * CHANNEL_ENTRIES_MAX;
 /// The maximum size of one entry's payload.
 pub const CHANNEL_PAYLOAD_BYTES_MAX: usize = 10 << 20;
 
@@ -87,7 +89,9 @@ pub(super) fn append_to_channel(
     }
     let prefix = prefix(number, channel);
     let entry_count = context.tables.count(JOBS_CHANNELS, &prefix, rows::prefix_end(&prefix).as_deref());
-    if entry_count >= CHANNEL_ENTRIES_MAX {
+    if entry_count >= CHANNEL_ENTRIES_MAX
+        || rows::count_with_prefix(context.tables, JOBS_CHANNELS, &number.key()) >= PROCESS_ENTRIES_MAX
+    {
         return Err(JobsRejection::ChannelFull.into());
     }
     let entry = ChannelEntry {
@@ -102,11 +106,4 @@ pub(super) fn append_to_channel(
     let event_kind = JobsEventKind::ChannelAppended { process: number };
     context.events.push(JobsEvent { colony: process.colony, kind: event_kind });
     Ok(JobsResult::Done)
-}
-
-/// Removes all channel entries of a process. The per-process limits bound this work.
-pub(super) fn remove_channels(tables: &mut Tables, process: ObjectNumber) {
-    for key in rows::keys_with_prefix(tables, JOBS_CHANNELS, &process.key(), usize::MAX) {
-        rows::remove(tables, JOBS_CHANNELS, &key);
-    }
 }

@@ -4,7 +4,7 @@ use quorate_store::Tables;
 
 use super::access::{self, ColonyMember};
 use super::apply_context::{ActionResult, ActionStop, ApplyContext};
-use super::command::JsonDocument;
+use super::command::{JobsAction, JsonDocument};
 use super::ids::{Identity, ObjectNumber};
 use super::numbering;
 use super::object_rows::{Colony, Executor, Function, Location, User};
@@ -12,6 +12,35 @@ use super::objects::{self, NamedObject, ObjectKind, StoredObject};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::Name;
 use super::tables::JOBS_IDENTITIES;
+
+/// Rejects an action that would add a named object to a colony that has the maximum number of its kind.
+/// Imports are exempt, because they must not lose data.
+pub(super) fn check_object_capacity(
+    context: &ApplyContext<'_>,
+    action: &JobsAction,
+) -> Result<(), ActionStop> {
+    let (colony, kind) = match action {
+        JobsAction::AddExecutor { colony, .. } => (colony, ObjectKind::Executor),
+        JobsAction::AddUser { colony, .. } => (colony, ObjectKind::User),
+        JobsAction::AddLocation { colony, .. } => (colony, ObjectKind::Location),
+        JobsAction::AddFunction { colony, .. } => (colony, ObjectKind::Function),
+        JobsAction::AddCron(new) => (&new.colony, ObjectKind::Cron),
+        JobsAction::AddGenerator(new) => (&new.colony, ObjectKind::Generator),
+        JobsAction::AddFile { colony, .. } => (colony, ObjectKind::File),
+        JobsAction::AddSnapshot { colony, .. } => (colony, ObjectKind::Snapshot),
+        JobsAction::AddDefinition { colony, .. } => (colony, ObjectKind::BlueprintDefinition),
+        JobsAction::AddBlueprint(new) => (&new.colony, ObjectKind::Blueprint),
+        _ => return Ok(()),
+    };
+    let max = context.meta.settings.objects_max;
+    let is_full = |colony: StoredObject<Colony>| {
+        objects::count_objects(context.tables, kind, colony.number) >= max.into()
+    };
+    if max > 0 && access::colony(context.tables, colony).is_ok_and(is_full) {
+        return Err(JobsRejection::TooManyObjects { kind, max }.into());
+    }
+    Ok(())
+}
 
 /// Creates an object, unless its colony already has one with the same key.
 pub(super) fn add_object<O: NamedObject>(
@@ -170,14 +199,4 @@ pub(super) fn remove_function(context: &mut ApplyContext<'_>, function: ObjectNu
     }
     objects::remove(context.tables, &function);
     Ok(JobsResult::Done)
-}
-
-/// Removes all functions that an executor has registered.
-pub(super) fn remove_functions(tables: &mut Tables, colony: ObjectNumber, executor: &Name) {
-    let mut functions = Vec::new();
-    objects::list::<Function>(tables, colony, &Name::keys(&[executor]), |function| {
-        functions.push(function);
-        std::ops::ControlFlow::Continue(())
-    });
-    functions.iter().for_each(|function| objects::remove(tables, function));
 }

@@ -43,6 +43,8 @@ pub struct JobsSettings {
     pub closed_max: u32,
     /// The maximum number of waiting or running processes per colony. 0 means unlimited.
     pub open_max: u32,
+    /// The maximum number of named objects of each kind per colony, such as files or crons. 0 means unlimited.
+    pub objects_max: u32,
 }
 
 /// A function call to run: the client's specification, plus the fields of it that the model needs.
@@ -112,13 +114,6 @@ pub struct WorkflowTemplate {
 }
 
 impl WorkflowTemplate {
-    /// Returns the number of processes without parents, which receive the workflow's input. The result is at
-    /// least 1.
-    #[must_use]
-    pub fn root_count(&self) -> usize {
-        self.jobs.iter().filter(|job| job.parents.is_empty()).count().max(1)
-    }
-
     /// Decodes a body that the model has stored.
     #[must_use]
     pub fn decode(body: &[u8]) -> Self {
@@ -376,7 +371,8 @@ pub enum JobsAction {
         job: Option<JobSpec>,
     },
     // ---- Commands issued by the leader ----
-    /// Expires everything whose deadline has passed according to this entry's timestamps.
+    /// Serves the deadlines that have passed according to this entry's timestamps, and continues unfinished
+    /// tasks.
     Expire {
         term: u64,
     },

@@ -8,18 +8,28 @@ use quorate_store::Tables;
 
 use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::{NewCron, ProcessOutcome, WorkflowTemplate};
+use super::deadlines::{self, DeadlineClock, DeadlineKind};
+use super::edges::EdgeKind;
+use super::graph::{START_INPUT_BYTES_MAX, StartInput};
 use super::ids::ObjectNumber;
-use super::indexes::{self, DeadlineClock, DeadlineKind};
 use super::lifecycle::{self, Initiator};
 use super::object_rows::Cron;
 use super::objects::{self, ObjectKind, StoredObject};
-use super::query::{edges, get_graph};
+use super::query::get_graph;
 use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::JOBS_OUTCOMES;
-use super::workflows::{self, EdgeKind, WorkflowInput};
+use super::workflows::{self, WorkflowStart};
 use super::{access, numbering};
 use crate::mutants::planted;
+
+/// The time that a colony's crons wait for each unit of work that they have done. It limits one colony to a
+/// sixteenth of the work that the leader's timer allows.
+const COLONY_NANOS_PER_WORK_UNIT: u64 = 16 * super::timer::NANOS_PER_WORK_UNIT;
+/// The waiting time that a colony can save up, so that crons with the same schedule start together.
+const COLONY_BURST_NANOS: u64 = 1_000_000_000;
+/// Only this many processes of the previous workflow can pass on their output.
+const PREVIOUS_PROCESSES_MAX: usize = 4096;
 
 /// Concatenates JSON arrays. Returns an empty string if all of them are empty.
 #[must_use]
@@ -63,19 +73,12 @@ pub(super) fn create_cron(
         waits_for_previous: new.waits_for_previous,
     };
     objects::add(context.tables, number, &cron, &rows::encode(&new.workflow));
-    indexes::set_deadline(context.tables, DeadlineClock::Wall, DeadlineKind::Cron, number, 0, cron.next_run);
+    DeadlineKind::Cron.of(colony, number).set(context.tables, 0, cron.next_run);
     number
 }
 
 fn reschedule(tables: &mut Tables, before: &StoredObject<Cron>, after: Cron) {
-    indexes::set_deadline(
-        tables,
-        DeadlineClock::Wall,
-        DeadlineKind::Cron,
-        before.number,
-        before.value.next_run,
-        after.next_run,
-    );
+    DeadlineKind::Cron.of(after.colony, before.number).set(tables, before.value.next_run, after.next_run);
     objects::update(tables, before.number, &after);
 }
 
@@ -91,21 +94,13 @@ pub(super) fn remove_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) 
 }
 
 pub(super) fn drop_cron(tables: &mut Tables, cron: &StoredObject<Cron>) {
-    indexes::set_deadline(
-        tables,
-        DeadlineClock::Wall,
-        DeadlineKind::Cron,
-        cron.number,
-        cron.value.next_run,
-        0,
-    );
+    DeadlineKind::Cron.of(cron.value.colony, cron.number).set(tables, cron.value.next_run, 0);
     objects::remove(tables, cron);
 }
 
 pub(super) fn run_cron(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
     let cron = cron(context.tables, number)?;
     context.member_of(cron.value.colony)?;
-    lifecycle::check_capacity(context, cron.value.colony, 1)?;
     let next = cron.value.next_run;
     start_cron(context, &cron, next)?;
     Ok(JobsResult::Stored(number))
@@ -122,21 +117,34 @@ pub(super) fn fire_cron(
     if cron.value.next_run != planned {
         return Ok(JobsResult::Done);
     }
+    let colony = cron.value.colony;
     let previous = cron.value.previous.filter(|_| cron.value.waits_for_previous);
-    if previous.and_then(|graph| get_graph(context.tables, graph)).is_some_and(|graph| !graph.is_finished()) {
+    if !access::colony_exists(context.tables, colony) {
+        drop_cron(context.tables, &cron);
+    } else if previous
+        .and_then(|graph| get_graph(context.tables, graph))
+        .is_some_and(|graph| !graph.is_finished())
+    {
         // The cron becomes due again when the previous workflow finishes.
         reschedule(context.tables, &cron, Cron { next_run: 0, ..cron.value.clone() });
-        return Ok(JobsResult::Done);
+    } else {
+        match start_cron(context, &cron, next) {
+            // The colony is at its limit, so this run is skipped, as it would be during downtime.
+            Err(ActionStop::Rejected(_)) => {
+                reschedule(context.tables, &cron, Cron { next_run: next, ..cron.value.clone() });
+            }
+            started => started?,
+        }
+        if planted!(FireCronTwice) {
+            start_cron(context, &self::cron(context.tables, number)?, next)?;
+        }
     }
-    if lifecycle::check_capacity(context, cron.value.colony, 1).is_err() {
-        // The colony is at its limit, so this run is skipped, as it would be during downtime.
-        reschedule(context.tables, &cron, Cron { next_run: next, ..cron.value.clone() });
-        return Ok(JobsResult::Done);
-    }
-    start_cron(context, &cron, next)?;
-    if planted!(FireCronTwice) {
-        start_cron(context, &self::cron(context.tables, number)?, next)?;
-    }
+    context.charge(4);
+    // The delay starts at the planned time, because the log's wall time can be far ahead of the leader's clock.
+    let delay = context.work * COLONY_NANOS_PER_WORK_UNIT;
+    deadlines::postpone(context.tables, DeadlineClock::Wall, colony, |not_before| {
+        not_before.max(planned.saturating_sub(COLONY_BURST_NANOS)).saturating_add(delay)
+    });
     Ok(JobsResult::Done)
 }
 
@@ -145,16 +153,19 @@ fn start_cron(
     cron: &StoredObject<Cron>,
     next: u64,
 ) -> Result<(), ActionStop> {
-    let leaves = cron.value.previous.map(|graph| self::leaves(context.tables, graph)).unwrap_or_default();
+    lifecycle::check_capacity(context, cron.value.colony, 1)?;
+    let body = context.bodies(cron.body)?.pop().expect("a cron has a body");
+    context.charge_body(&body);
+    let template = WorkflowTemplate::decode(&body);
+    lifecycle::check_capacity(context, cron.value.colony, template.jobs.len())?;
+    let leaves = cron.value.previous.map(|graph| self::leaves(context, graph)).unwrap_or_default();
     let outcomes = leaves.iter().filter_map(|leaf| context.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
-    let template = WorkflowTemplate::decode(context.bodies(cron.body)?.first().expect("a cron has a body"));
-    let outcomes = context
-        .bodies(rows::take_within_bytes(outcomes, rows::COPIED_BYTES_MAX / template.root_count() as u64))?;
+    let outcomes = context.bodies(rows::take_within_bytes(outcomes, START_INPUT_BYTES_MAX as u64))?;
     let outputs: Vec<String> = outcomes.iter().filter_map(|body| output_of(body)).collect();
-    let input = concat_json_arrays(outputs.iter().map(String::as_str));
+    let input = StartInput::Outputs(concat_json_arrays(outputs.iter().map(String::as_str)));
     let initiator = Initiator { id: cron.value.creator, name: cron.value.creator_name.clone() };
-    let input_spec = WorkflowInput { cron: Some(cron.number), input: &input, ..WorkflowInput::default() };
-    let graph = workflows::start_graph(context, cron.value.colony, &template.jobs, &initiator, &input_spec);
+    let start = WorkflowStart { cron: Some(cron.number), input: Some(input) };
+    let graph = workflows::start_graph(context, cron.value.colony, &template.jobs, &initiator, start);
     reschedule(
         context.tables,
         cron,
@@ -164,9 +175,13 @@ fn start_cron(
 }
 
 /// Returns the processes of a workflow that have no children.
-fn leaves(tables: &Tables, graph: ObjectNumber) -> Vec<ObjectNumber> {
-    let mut members = edges(tables, graph, EdgeKind::Member);
-    members.retain(|member| edges(tables, *member, EdgeKind::Child).is_empty());
+fn leaves(context: &mut ApplyContext<'_>, graph: ObjectNumber) -> Vec<ObjectNumber> {
+    if get_graph(context.tables, graph).is_none() {
+        return Vec::new();
+    }
+    let mut members = EdgeKind::Member.of(graph).read(context.tables, PREVIOUS_PROCESSES_MAX);
+    context.charge(members.len());
+    members.retain(|member| EdgeKind::Child.of(*member).is_empty(context.tables));
     members
 }
 

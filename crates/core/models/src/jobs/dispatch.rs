@@ -7,8 +7,8 @@ use super::query::JobsMeta;
 use super::result::{JobsRejection, JobsResult};
 use super::tables::JOBS_META;
 use super::{
-    access, attributes, backlog, blueprints, channels, colonies, crons, executors, files, generators, import,
-    leases, lifecycle, logs, nonces, policy, removal, rows, space, workflows,
+    access, attributes, backlog, blueprints, channels, colonies, crons, executors, expiry, files, generators,
+    import, leases, lifecycle, logs, nonces, policy, removal, rows, space, workflows,
 };
 
 pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> ActionResult {
@@ -16,7 +16,9 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> Acti
     let outcome = match &command.action {
         JobsAction::Bootstrap { salt } => bootstrap(context, *salt),
         _ if !context.meta.is_bootstrapped() => Err(JobsRejection::NoOwner.into()),
-        action => execute_action(context, action),
+        action => {
+            colonies::check_object_capacity(context, action).and_then(|()| execute_action(context, action))
+        }
     };
     if context.meta != before {
         context.tables.put(JOBS_META, b"", &rows::encode(&context.meta), None);
@@ -105,7 +107,7 @@ fn execute_action(context: &mut ApplyContext<'_>, action: &JobsAction) -> Action
         JobsAction::RemoveBlueprint { colony, name, job } => {
             blueprints::remove_blueprint(context, colony, name, job.as_ref())
         }
-        JobsAction::Expire { .. } => lifecycle::expire(context),
+        JobsAction::Expire { .. } => expiry::expire(context),
         JobsAction::FireCron { cron, planned, next } => crons::fire_cron(context, *cron, *planned, *next),
         JobsAction::FlushGenerator { generator, .. } => generators::flush_generator(context, *generator),
         JobsAction::SetPolicy(policy) => policy::set_policy(context, *policy),
@@ -113,7 +115,7 @@ fn execute_action(context: &mut ApplyContext<'_>, action: &JobsAction) -> Action
         JobsAction::RenewLease => leases::renew_leases(context),
         JobsAction::Import(batch) => import::import(context, batch),
         JobsAction::SetSpace { bytes_max } => space::set_space_limit(context, *bytes_max),
-        JobsAction::UseNonce(nonce) => nonces::use_nonce(context.tables, nonce),
+        JobsAction::UseNonce(nonce) => nonces::use_nonce(context.tables, context.sender, nonce),
     }
 }
 

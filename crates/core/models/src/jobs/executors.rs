@@ -1,19 +1,18 @@
 //! Registration, approval and removal of executors, and the reports that they send about themselves.
 
-use quorate_store::Tables;
-
 use super::access::{self, ColonyMember};
-use super::apply_context::{ActionResult, ActionStop, ApplyContext};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext, StepResult};
 use super::command::JsonDocument;
 use super::ids::ObjectNumber;
-use super::indexes::{ListKind, list_prefix};
+use super::indexes::listed_number;
 use super::object_rows::{Executor, ExecutorState};
 use super::objects::{self, ObjectKind, StoredObject};
-use super::process::ProcessState;
 use super::query::get_process;
+use super::removal::ObjectRemoval;
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::tables::{JOBS_LISTS, JOBS_OBJECTS};
+use super::tables::{JOBS_IDENTITIES, JOBS_OBJECTS, JOBS_RUNNING};
+use super::tasks::Task;
 use super::{colonies, lifecycle};
 
 pub(super) fn add_executor(
@@ -32,7 +31,7 @@ pub(super) fn add_executor(
         return Err(JobsRejection::Exists(ObjectKind::Executor).into());
     }
     if let Some(before) = before {
-        lifecycle::unregister(context, &before);
+        unregister(context, &before);
         objects::remove(context.tables, &before);
     }
     let new = Executor {
@@ -67,7 +66,7 @@ pub(super) fn set_executor_approval(
 pub(super) fn remove_executor(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let executor = colonies::find_by_name::<Executor>(context.tables, colony, name)?;
-    lifecycle::unregister(context, &executor);
+    unregister(context, &executor);
     Ok(JobsResult::Done)
 }
 
@@ -89,18 +88,37 @@ pub(super) fn store_executor_report(
     Ok(JobsResult::Stored(executor.number))
 }
 
-/// Returns the processes that an executor is running.
-pub(super) fn processes_run_by(tables: &Tables, executor: &StoredObject<Executor>) -> Vec<ObjectNumber> {
-    if executor.value.running == 0 {
-        return Vec::new();
+/// Removes an executor from its colony, requeues its running processes and removes its functions.
+pub(super) fn unregister(context: &mut ApplyContext<'_>, executor: &StoredObject<Executor>) {
+    let colony = executor.value.colony;
+    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(executor.value.id, colony));
+    let unregistered = Executor { state: ExecutorState::Unregistered, running: 0, ..executor.value.clone() };
+    objects::update(context.tables, executor.number, &unregistered);
+    ObjectRemoval::start(context, ObjectKind::Function, colony, &executor.value.name.key());
+    Task::ReleaseProcesses { executor: executor.number, started_through: u64::MAX, is_timeout: false }
+        .start(context, colony);
+}
+
+/// Takes away the processes that an executor started up to the wall clock time `started_through`, oldest
+/// first. A timeout counts as a retry, and fails a process that has none left.
+pub(super) fn release_processes(
+    context: &mut ApplyContext<'_>,
+    executor: ObjectNumber,
+    started_through: u64,
+    is_timeout: bool,
+) -> StepResult {
+    while let Some(key) = rows::first_key(context.tables, JOBS_RUNNING, &executor.key())
+        && ObjectNumber::from_key(&key[8..]).0 <= started_through
+    {
+        context.spend(2)?;
+        let number = listed_number(&key);
+        if is_timeout {
+            let reason = "The executor's lease expired because it stopped contacting the server";
+            lifecycle::time_out(context, number, reason);
+        } else {
+            let before = get_process(context.tables, number).expect("a running process exists");
+            lifecycle::requeue(context, number, &before, before.retries);
+        }
     }
-    let prefix = list_prefix(ListKind::Process, executor.value.colony, ProcessState::Running);
-    let mut running = rows::keys_with_prefix(tables, JOBS_LISTS, &prefix, usize::MAX)
-        .iter()
-        .map(|key| ObjectNumber::from_key(&key[key.len() - 8..]))
-        .collect::<Vec<_>>();
-    running.retain(|number| {
-        get_process(tables, *number).is_some_and(|process| process.executor == Some(executor.number))
-    });
-    running
+    Ok(())
 }

@@ -33,7 +33,13 @@ impl feed::FeedEvent for JobsEvent {
     type Position = u64;
 
     fn size_bytes(&self) -> usize {
-        size_of::<Self>()
+        let name_bytes = match &self.kind {
+            JobsEventKind::ProcessChanged { executor_type, location, .. } => {
+                executor_type.as_str().len() + location.as_str().len()
+            }
+            JobsEventKind::Resumed | JobsEventKind::ChannelAppended { .. } => 0,
+        };
+        size_of::<Self>() + name_bytes
     }
 }
 

@@ -1,40 +1,22 @@
 //! File metadata. The content of a file is stored externally, at the location that its reference names.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_store::Tables;
 
-use super::apply_context::{ActionResult, ActionStop, ApplyContext, SLICE_OVERFLOW_COUNT};
+use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::JsonDocument;
 use super::ids::ObjectNumber;
 use super::object_rows::{File, Snapshot};
 use super::objects::{self, NamedObject as _, ObjectKind, StoredObject};
+use super::removal::ObjectRemoval;
 use super::result::{JobsRejection, JobsResult};
-use super::rows::{self, Name};
+use super::rows::{self, NAME_BYTES_MAX, Name};
+use super::tables::JOBS_NAMES;
 use super::{access, colonies, numbering};
 
-/// Returns the latest revision of each file with this label, sorted by name.
-#[must_use]
-pub fn files(tables: &Tables, colony: ObjectNumber, label: &Name) -> Vec<StoredObject<File>> {
-    let mut newest = BTreeMap::new();
-    objects::list::<File>(tables, colony, &Name::keys(&[label]), |file| {
-        newest.insert(file.value.name.clone(), file);
-        ControlFlow::Continue(())
-    });
-    newest.into_values().collect()
-}
-
-/// Returns every label that has files, with its file count.
-#[must_use]
-pub fn labels(tables: &Tables, colony: ObjectNumber) -> BTreeMap<Name, usize> {
-    let mut labels = BTreeMap::<Name, usize>::new();
-    objects::list::<File>(tables, colony, b"", |file| {
-        *labels.entry(file.value.label).or_default() += 1;
-        ControlFlow::Continue(())
-    });
-    labels
-}
+/// The maximum number of file revisions under the label of a new snapshot.
+const SNAPSHOT_REVISIONS_MAX: u64 = 100_000;
 
 pub(super) fn add_file(
     context: &mut ApplyContext<'_>,
@@ -65,19 +47,7 @@ pub(super) fn remove_files(
     name: &Name,
 ) -> ActionResult {
     let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
-    let mut revisions = Vec::new();
-    objects::list::<File>(context.tables, colony.number, &Name::keys(&[label, name]), |file| {
-        revisions.push(file);
-        if revisions.len() < SLICE_OVERFLOW_COUNT {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    });
-    for file in revisions {
-        context.charge_record()?;
-        objects::remove(context.tables, &file);
-    }
+    ObjectRemoval::start(context, ObjectKind::File, colony.number, &Name::keys(&[label, name]));
     Ok(JobsResult::Done)
 }
 
@@ -94,19 +64,48 @@ pub(super) fn add_snapshot(
     if objects::find::<Snapshot>(context.tables, colony.number, &snapshot.key(ObjectNumber(0))).is_some() {
         return Err(JobsRejection::Exists(ObjectKind::Snapshot).into());
     }
-    let root = label.as_str().trim_end_matches('/');
-    let is_below = |candidate: &Name| {
-        candidate.as_str() == root
-            || candidate.as_str().strip_prefix(root).is_some_and(|rest| rest.starts_with('/'))
-    };
-    let labels = labels(context.tables, colony.number);
-    let numbers: Vec<ObjectNumber> = labels
-        .keys()
-        .filter(|label| is_below(label))
-        .flat_map(|label| files(context.tables, colony.number, label))
-        .map(|file| file.number)
-        .collect();
+    let numbers = latest_revisions(context.tables, colony.number, label.as_str().trim_end_matches('/'))?;
     colonies::add_object(context, &snapshot, &rows::encode(&numbers)).map(JobsResult::Stored)
+}
+
+/// Returns the latest revision of each file with the label `root` or one of its sublabels, sorted by label and
+/// name.
+fn latest_revisions(
+    tables: &Tables,
+    colony: ObjectNumber,
+    root: &str,
+) -> Result<Vec<ObjectNumber>, JobsRejection> {
+    // A key starts with the length of the label, so the sublabels of each length form one range.
+    let prefixes: Vec<Vec<u8>> = (root.len()..=NAME_BYTES_MAX)
+        .map(|len| {
+            let separator: &[u8] = if len == root.len() { b"" } else { b"/" };
+            objects::name_prefix(
+                ObjectKind::File,
+                colony,
+                &[&[len as u8], root.as_bytes(), separator].concat(),
+            )
+        })
+        .collect();
+    let revisions: u64 =
+        prefixes.iter().map(|prefix| rows::count_with_prefix(tables, JOBS_NAMES, prefix)).sum();
+    if revisions > SNAPSHOT_REVISIONS_MAX {
+        return Err(JobsRejection::TooLarge { what: "file revisions", max: SNAPSHOT_REVISIONS_MAX });
+    }
+    let mut latest: Vec<(Vec<u8>, ObjectNumber)> = Vec::new();
+    for prefix in prefixes {
+        tables.scan(JOBS_NAMES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |key, entry| {
+            let names = &key[objects::NAME_PREFIX_BYTES..key.len() - entry.row.len()];
+            let (label, name) = names[1..].split_at(usize::from(names[0]));
+            // The label's length is last, so that it only distinguishes names that contain the separator.
+            let path = [label, &[0], &name[1..], &[0, names[0]]].concat();
+            // The revisions of a file are adjacent, oldest first.
+            latest.pop_if(|(previous, _)| *previous == path);
+            latest.push((path, ObjectNumber::from_key(entry.row)));
+            ControlFlow::Continue(())
+        });
+    }
+    latest.sort_unstable();
+    Ok(latest.into_iter().map(|(_, number)| number).collect())
 }
 
 pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
@@ -119,13 +118,6 @@ pub(super) fn remove_snapshot(context: &mut ApplyContext<'_>, number: ObjectNumb
 
 pub(super) fn remove_snapshots(context: &mut ApplyContext<'_>, colony: &Name) -> ActionResult {
     let (colony, _) = access::check_member(context.tables, colony, context.sender, true)?;
-    for number in
-        objects::first_numbers(context.tables, ObjectKind::Snapshot, colony.number, SLICE_OVERFLOW_COUNT)
-    {
-        context.charge_record()?;
-        if let Some(snapshot) = objects::get::<Snapshot>(context.tables, number) {
-            objects::remove(context.tables, &snapshot);
-        }
-    }
+    ObjectRemoval::start(context, ObjectKind::Snapshot, colony.number, b"");
     Ok(JobsResult::Done)
 }

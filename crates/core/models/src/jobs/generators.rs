@@ -1,19 +1,25 @@
 //! Generators: workflows that start when enough arguments have been packed, or after a timeout.
 
+use bytes::Bytes;
 use quorate_store::Tables;
 
 use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::{NewGenerator, WorkflowTemplate};
+use super::deadlines::DeadlineKind;
+use super::graph::{START_INPUT_BYTES_MAX, StartInput};
 use super::ids::ObjectNumber;
-use super::indexes::{self, DeadlineClock, DeadlineKind};
 use super::lifecycle::{self, Initiator};
 use super::object_rows::Generator;
 use super::objects::{self, ObjectKind, StoredObject};
 use super::process::deadline;
 use super::result::JobsResult;
 use super::tables::JOBS_PACKED;
-use super::workflows::{self, WorkflowInput};
-use super::{access, numbering, rows};
+use super::tasks::Task;
+use super::workflows::{self, WorkflowStart};
+use super::{access, expiry, numbering, rows};
+
+/// The maximum number of arguments that a generator passes to one workflow.
+pub const GENERATOR_ARGUMENTS_MAX: usize = 10_000;
 
 fn argument_key(generator: ObjectNumber, number: ObjectNumber) -> Vec<u8> {
     [generator.key(), number.key()].concat()
@@ -43,11 +49,8 @@ fn generator(tables: &Tables, number: ObjectNumber) -> Result<StoredObject<Gener
 }
 
 fn update_generator(tables: &mut Tables, before: &StoredObject<Generator>, after: Generator) {
-    indexes::set_deadline(
+    DeadlineKind::Generator.of(after.colony, before.number).set(
         tables,
-        DeadlineClock::Cluster,
-        DeadlineKind::Generator,
-        before.number,
         before.value.deadline,
         after.deadline,
     );
@@ -61,11 +64,13 @@ pub(super) fn pack(context: &mut ApplyContext<'_>, number: ObjectNumber, argumen
     context.member_of(generator.value.colony)?;
     lifecycle::check_capacity(context, generator.value.colony, 1)?;
     let reaches_trigger = generator.value.packed + 1 >= generator.value.trigger;
-    let template = if reaches_trigger { Some(load_packed(context, &generator)?) } else { None };
+    let batch = if reaches_trigger { Some(load_batch(context, &generator)?) } else { None };
     let after = add_argument(context, &generator, argument);
-    if let Some((template, mut arguments)) = template {
-        arguments.push(argument.to_owned());
-        start_generator(context, &StoredObject { value: after, ..generator }, &template, &arguments);
+    if let Some(mut batch) = batch {
+        if batch.arguments.len() == generator.value.packed as usize {
+            batch.arguments.push(Bytes::copy_from_slice(argument.as_bytes()));
+        }
+        start_generator(context, &StoredObject { value: after, ..generator }, &batch);
     }
     Ok(JobsResult::Done)
 }
@@ -87,54 +92,59 @@ pub(super) fn add_argument(
     let mut after = Generator { packed: generator.value.packed + 1, ..generator.value.clone() };
     if generator.value.packed == 0 {
         after.first_pack = context.now();
-        let secs = i32::try_from(after.timeout_secs).unwrap_or(i32::MAX);
-        after.deadline = deadline(context.timestamps.cluster_time.0, secs);
+        after.deadline = timeout_deadline(context, &after);
     }
     update_generator(context.tables, generator, after.clone());
     after
 }
 
-/// Loads a generator's workflow and its packed arguments.
-fn load_packed(
+fn timeout_deadline(context: &ApplyContext<'_>, generator: &Generator) -> u64 {
+    deadline(context.timestamps.cluster_time.0, i32::try_from(generator.timeout_secs).unwrap_or(i32::MAX))
+}
+
+/// A generator's workflow, and the oldest packed arguments with which it starts.
+struct ArgumentBatch {
+    template: WorkflowTemplate,
+    arguments: Vec<Bytes>,
+}
+
+/// Loads as many arguments as one workflow can take, and at least one. Only imported generators can have more;
+/// the rest waits for the next workflow.
+fn load_batch(
     context: &ApplyContext<'_>,
     generator: &StoredObject<Generator>,
-) -> Result<(WorkflowTemplate, Vec<String>), ActionStop> {
-    let keys = rows::keys_with_prefix(context.tables, JOBS_PACKED, &generator.number.key(), usize::MAX);
-    let locations = keys.iter().filter_map(|key| context.tables.get(JOBS_PACKED, key)?.body);
-    let template =
-        WorkflowTemplate::decode(context.bodies(generator.body)?.first().expect("a generator has a body"));
-    // The API does not let clients pack this much, but imported data may exceed the limit.
-    let bytes_max = rows::COPIED_BYTES_MAX / template.root_count() as u64;
-    let arguments = context.bodies(rows::take_within_bytes(locations, bytes_max))?;
-    let text = |body: &bytes::Bytes| String::from_utf8_lossy(body).into_owned();
-    Ok((template, arguments.iter().map(text).collect()))
+) -> Result<ArgumentBatch, ActionStop> {
+    let keys =
+        rows::keys_with_prefix(context.tables, JOBS_PACKED, &generator.number.key(), GENERATOR_ARGUMENTS_MAX);
+    let mut locations: Vec<_> =
+        keys.iter().filter_map(|key| context.tables.get(JOBS_PACKED, key)?.body).collect();
+    let fitting = rows::take_within_bytes(locations.iter().copied(), START_INPUT_BYTES_MAX as u64).count();
+    locations.truncate(fitting.max(1));
+    let mut arguments = context.bodies(locations.into_iter().chain(generator.body))?;
+    let template = WorkflowTemplate::decode(&arguments.pop().expect("a generator has a body"));
+    Ok(ArgumentBatch { template, arguments })
 }
 
 fn start_generator(
     context: &mut ApplyContext<'_>,
     generator: &StoredObject<Generator>,
-    template: &WorkflowTemplate,
-    arguments: &[String],
+    batch: &ArgumentBatch,
 ) {
     let initiator = Initiator { id: generator.value.creator, name: generator.value.creator_name.clone() };
-    let arguments = format!("[{}]", arguments.join(","));
-    let input_spec = WorkflowInput { arguments: &arguments, ..WorkflowInput::default() };
-    workflows::start_graph(context, generator.value.colony, &template.jobs, &initiator, &input_spec);
-    remove_packed(context.tables, generator.number);
-    let after = Generator {
-        packed: 0,
-        first_pack: 0,
-        last_run: context.now(),
-        deadline: 0,
-        ..generator.value.clone()
-    };
-    update_generator(context.tables, generator, after);
-}
-
-fn remove_packed(tables: &mut Tables, generator: ObjectNumber) {
-    for key in rows::keys_with_prefix(tables, JOBS_PACKED, &generator.key(), usize::MAX) {
-        rows::remove(tables, JOBS_PACKED, &key);
+    let arguments: Vec<_> = batch.arguments.iter().map(|body| String::from_utf8_lossy(body)).collect();
+    let input = StartInput::Arguments(format!("[{}]", arguments.join(",")));
+    let start = WorkflowStart { cron: None, input: Some(input) };
+    workflows::start_graph(context, generator.value.colony, &batch.template.jobs, &initiator, start);
+    context.charge(arguments.len());
+    for key in rows::keys_with_prefix(context.tables, JOBS_PACKED, &generator.number.key(), arguments.len()) {
+        rows::remove(context.tables, JOBS_PACKED, &key);
     }
+    let packed = generator.value.packed - arguments.len() as u32;
+    let (first_pack, deadline) =
+        if packed == 0 { (0, 0) } else { (context.now(), timeout_deadline(context, &generator.value)) };
+    let after =
+        Generator { packed, first_pack, last_run: context.now(), deadline, ..generator.value.clone() };
+    update_generator(context.tables, generator, after);
 }
 
 /// Starts a generator whose timeout has passed according to the leader.
@@ -143,29 +153,26 @@ pub(super) fn flush_generator(context: &mut ApplyContext<'_>, number: ObjectNumb
         return Ok(JobsResult::Done);
     };
     let is_due = (1..=context.timestamps.cluster_time.0).contains(&generator.value.deadline);
-    if is_due && generator.value.packed > 0 {
-        let (template, arguments) = load_packed(context, &generator)?;
-        start_generator(context, &generator, &template, &arguments);
+    if !access::colony_exists(context.tables, generator.value.colony) {
+        drop_generator(context, &generator);
+    } else if is_due && generator.value.packed > 0 {
+        let batch = load_batch(context, &generator)?;
+        start_generator(context, &generator, &batch);
     }
+    expiry::yield_to_other_colonies(context, generator.value.colony);
     Ok(JobsResult::Done)
 }
 
 pub(super) fn remove_generator(context: &mut ApplyContext<'_>, number: ObjectNumber) -> ActionResult {
     let generator = generator(context.tables, number)?;
     context.member_of(generator.value.colony)?;
-    drop_generator(context.tables, &generator);
+    drop_generator(context, &generator);
     Ok(JobsResult::Done)
 }
 
-pub(super) fn drop_generator(tables: &mut Tables, generator: &StoredObject<Generator>) {
-    remove_packed(tables, generator.number);
-    indexes::set_deadline(
-        tables,
-        DeadlineClock::Cluster,
-        DeadlineKind::Generator,
-        generator.number,
-        generator.value.deadline,
-        0,
-    );
-    objects::remove(tables, generator);
+pub(super) fn drop_generator(context: &mut ApplyContext<'_>, generator: &StoredObject<Generator>) {
+    let colony = generator.value.colony;
+    DeadlineKind::Generator.of(colony, generator.number).set(context.tables, generator.value.deadline, 0);
+    objects::remove(context.tables, generator);
+    Task::RemoveArguments { generator: generator.number }.start(context, colony);
 }

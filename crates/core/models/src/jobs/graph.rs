@@ -35,6 +35,26 @@ impl GraphBody {
     }
 }
 
+/// The maximum size of the outputs or arguments with which a workflow starts.
+pub const START_INPUT_BYTES_MAX: usize = 16 << 20;
+
+/// What a cron or generator passes to the root processes of a workflow. It is stored once for all of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartInput {
+    /// The outputs of a cron's previous workflow, as a JSON array.
+    Outputs(String),
+    /// A generator's arguments, as a JSON array. They override those of the specification.
+    Arguments(String),
+}
+
+impl StartInput {
+    /// Decodes a body that the model has stored.
+    #[must_use]
+    pub fn decode(body: &[u8]) -> Self {
+        rows::decode(body)
+    }
+}
+
 impl ProcessGraph {
     /// Returns the workflow's state. A single failed or cancelled process makes it failed or cancelled. It is
     /// successful once all processes are.

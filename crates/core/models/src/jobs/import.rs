@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::aliases::{self, number_by_alias};
 use super::apply_context::{ActionResult, ApplyContext};
 use super::command::{JobSpec, JsonDocument, ProcessOutcome, WorkflowTemplate};
+use super::deadlines::DeadlineKind;
 use super::graph::{GraphBody, ProcessGraph};
 use super::ids::{Identity, ObjectId, ObjectNumber};
-use super::indexes::{self, DeadlineClock, DeadlineKind};
 use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::object_rows::{
     Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, Executor, ExecutorState, File, Function,
@@ -26,7 +26,8 @@ use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::JOBS_SINGLETONS;
-use super::{access, attributes, colonies, generators, logs, numbering, workflows};
+use super::tasks::TaskCause;
+use super::{access, attributes, colonies, generators, indexes, logs, numbering, workflows};
 
 const KEY: &[u8] = b"import";
 /// A flag that distinguishes the sequence numbers of imported logs from Raft log indexes.
@@ -141,6 +142,10 @@ pub struct ImportedProcess {
 
 pub(super) fn import(context: &mut ApplyContext<'_>, batch: &ImportBatch) -> ActionResult {
     access::check_server_owner(context.tables, context.sender)?;
+    // The objects of a removed colony may still hold the IDs that the batch brings.
+    if TaskCause::REMOVED_COLONY.is_pending(context.tables) {
+        return Err(JobsRejection::ColonyRemovalPending.into());
+    }
     let mut progress = match progress(context.tables) {
         _ if batch.after == 0 => ImportProgress { source: batch.source.clone(), ..ImportProgress::default() },
         before if before.source == batch.source && before.processed == batch.after => before,
@@ -200,14 +205,7 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
             let previous = previous.and_then(|graph| number_by_alias(context.tables, graph));
             let cron = Cron { colony: colony?, previous, ..row };
             let number = colonies::add_object(context, &cron, &rows::encode(&workflow)).ok()?;
-            indexes::set_deadline(
-                context.tables,
-                DeadlineClock::Wall,
-                DeadlineKind::Cron,
-                number,
-                0,
-                cron.next_run,
-            );
+            DeadlineKind::Cron.of(cron.colony, number).set(context.tables, 0, cron.next_run);
             number
         }
         ImportedObject::Generator(row, workflow) => {
@@ -341,23 +339,18 @@ fn import_graph(
     );
     let mut numbers = Vec::with_capacity(members.len());
     for (id, imported) in members {
-        let is_open = |parent: &u32| members[*parent as usize].1.state != ProcessState::Successful;
-        let waits_for_parents = imported.job.parents.iter().any(is_open);
+        let is_open = |parent: &&u32| members[**parent as usize].1.state != ProcessState::Successful;
+        let open_parents = workflows::distinct_parents(&imported.job).iter().filter(is_open).count() as u32;
         let number = import_process(
             context,
             colony,
             *id,
             imported,
-            &ProcessOrigin { graph: Some(graph), waits_for_parents, ..ProcessOrigin::default() },
+            &ProcessOrigin { graph: Some(graph), open_parents, ..ProcessOrigin::default() },
         );
         numbers.push(number);
     }
-    workflows::connect_all(
-        context.tables,
-        graph,
-        members.iter().map(|(_, imported)| &imported.job),
-        &numbers,
-    );
+    workflows::connect_all(context, graph, members.iter().map(|(_, imported)| &imported.job), &numbers);
     let before = get_graph(context.tables, graph)?;
     let ended = if before.is_finished() { times.ended } else { 0 };
     indexes::update_graph(

@@ -7,14 +7,18 @@ use quorate_store::Tables;
 
 use super::apply_context::ApplyContext;
 use super::backlog::{self, HistoryItem};
+use super::deadlines::DeadlineKind;
 use super::feed::{JobsEvent, JobsEventKind};
 use super::graph::ProcessGraph;
 use super::ids::ObjectNumber;
 use super::object_rows::Executor;
 use super::process::{Process, ProcessState};
 use super::queues::{self, sortable_bytes};
-use super::tables::{JOBS_DEADLINES, JOBS_GRAPHS, JOBS_LISTS, JOBS_PROCESSES};
+use super::tables::{JOBS_GRAPHS, JOBS_LISTS, JOBS_PROCESSES, JOBS_RUNNING};
 use super::{aliases, attempts, crons, objects, rows};
+
+/// The work of changing a process and its index entries, apart from its queues.
+const PROCESS_CHANGE_WORK: usize = 4;
 
 /// The kind of object in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,76 +49,15 @@ fn list_key(
     key
 }
 
-/// The clock against which a deadline is measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum DeadlineClock {
-    Cluster = 0,
-    Wall = 1,
+/// Returns the process or workflow whose number ends the key of an index.
+pub(super) fn listed_number(key: &[u8]) -> ObjectNumber {
+    ObjectNumber::from_key(&key[key.len() - 8..])
 }
 
-/// The kind of thing that a deadline belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum DeadlineKind {
-    Process = 0,
-    Generator = 1,
-    Cron = 2,
-    /// The removal of a process's channels, some time after it was closed.
-    Channels = 3,
-    /// The periodic removal of stale executors and of objects past their retention.
-    Sweep = 4,
-    /// The expiry of an executor's lease.
-    Lease = 5,
-}
-
-impl DeadlineKind {
-    fn from_byte(byte: u8) -> Option<Self> {
-        [Self::Process, Self::Generator, Self::Cron, Self::Channels, Self::Sweep, Self::Lease]
-            .into_iter()
-            .find(|kind| *kind as u8 == byte)
-    }
-}
-
-pub(super) const DEADLINE_BYTES: usize = 18;
-
-/// Returns the key of a deadline. A time of 0 means no deadline.
-pub(super) fn deadline_key(
-    clock: DeadlineClock,
-    time: u64,
-    kind: DeadlineKind,
-    number: ObjectNumber,
-) -> [u8; DEADLINE_BYTES] {
-    let mut key = [0; DEADLINE_BYTES];
-    key[0] = clock as u8;
-    key[1..9].copy_from_slice(&time.to_be_bytes());
-    key[9] = kind as u8;
-    key[10..].copy_from_slice(&number.key());
-    key
-}
-
-pub(super) fn parse_deadline(key: &[u8]) -> Option<(u64, DeadlineKind, ObjectNumber)> {
-    let time = u64::from_be_bytes(key.get(1..9)?.try_into().ok()?);
-    Some((time, DeadlineKind::from_byte(*key.get(9)?)?, ObjectNumber::from_key(key.get(10..DEADLINE_BYTES)?)))
-}
-
-pub(super) fn set_deadline(
-    tables: &mut Tables,
-    clock: DeadlineClock,
-    kind: DeadlineKind,
-    number: ObjectNumber,
-    before: u64,
-    after: u64,
-) {
-    if before == after {
-        return;
-    }
-    if before != 0 {
-        tables.remove(JOBS_DEADLINES, &deadline_key(clock, before, kind, number));
-    }
-    if after != 0 {
-        tables.put(JOBS_DEADLINES, &deadline_key(clock, after, kind, number), &[], None);
-    }
+/// Writes the row of a process and preserves its body. Use it alone only for fields that no index depends on.
+pub(super) fn put_process_row(tables: &mut Tables, number: ObjectNumber, process: &Process) {
+    let body = tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
+    tables.put(JOBS_PROCESSES, &number.key(), &rows::encode(process), body);
 }
 
 /// Writes a created, updated or removed process row, and updates everything derived from it. An existing body
@@ -125,6 +68,7 @@ pub(super) fn update_process(
     before: Option<&Process>,
     after: Option<&Process>,
 ) {
+    context.charge(PROCESS_CHANGE_WORK);
     let key_of = |process: &Process| {
         list_key(ListKind::Process, process.colony, process.state, process.sort_key(), number)
     };
@@ -139,26 +83,22 @@ pub(super) fn update_process(
     }
     let (was_ready, is_ready) = (before.is_some_and(Process::is_ready), after.is_some_and(Process::is_ready));
     if let Some(before) = before.filter(|_| was_ready && !is_ready) {
-        queues::dequeue(context.tables, number, before);
+        queues::dequeue(context, number, before);
     }
     if let Some(after) = after.filter(|_| is_ready && !was_ready) {
-        queues::enqueue(context.tables, number, after);
+        queues::enqueue(context, number, after);
     }
     let deadline = |process: Option<&Process>| process.map_or(0, |process| process.deadline);
-    set_deadline(
-        context.tables,
-        DeadlineClock::Cluster,
-        DeadlineKind::Process,
-        number,
-        deadline(before),
-        deadline(after),
-    );
-    update_executor_load(context.tables, before, after);
+    if let Some(process) = before.or(after) {
+        DeadlineKind::Process.of(process.colony, number).set(
+            context.tables,
+            deadline(before),
+            deadline(after),
+        );
+    }
+    update_executor_load(context.tables, number, before, after);
     match after {
-        Some(after) => {
-            let body = context.tables.get(JOBS_PROCESSES, &number.key()).and_then(|entry| entry.body);
-            context.tables.put(JOBS_PROCESSES, &number.key(), &rows::encode(after), body);
-        }
+        Some(after) => put_process_row(context.tables, number, after),
         None => {
             rows::remove(context.tables, JOBS_PROCESSES, &number.key());
             aliases::remove(context.tables, number);
@@ -181,17 +121,29 @@ pub(super) fn update_process(
     }
 }
 
-/// Updates the executors' counts of running processes.
-fn update_executor_load(tables: &mut Tables, before: Option<&Process>, after: Option<&Process>) {
-    let runs_on = |process: Option<&Process>| {
-        process.filter(|process| process.state == ProcessState::Running).and_then(|process| process.executor)
+/// Updates the executors' lists and counts of running processes.
+fn update_executor_load(
+    tables: &mut Tables,
+    number: ObjectNumber,
+    before: Option<&Process>,
+    after: Option<&Process>,
+) {
+    let running_key = |process: Option<&Process>| {
+        let process = process.filter(|process| process.state == ProcessState::Running)?;
+        Some([process.executor?.key(), process.started.to_be_bytes(), number.key()].concat())
     };
-    let (old_executor, new_executor) = (runs_on(before), runs_on(after));
-    if old_executor == new_executor {
+    let (old_key, new_key) = (running_key(before), running_key(after));
+    if old_key == new_key {
         return;
     }
-    for (executor, is_increment) in [(old_executor, false), (new_executor, true)] {
-        let Some(mut executor) = executor.and_then(|number| objects::get::<Executor>(tables, number)) else {
+    for (key, is_increment) in [(old_key, false), (new_key, true)] {
+        let Some(key) = key else { continue };
+        if is_increment {
+            tables.put(JOBS_RUNNING, &key, &[], None);
+        } else {
+            tables.remove(JOBS_RUNNING, &key);
+        }
+        let Some(mut executor) = objects::get::<Executor>(tables, ObjectNumber::from_key(&key)) else {
             continue;
         };
         let running = executor.value.running;

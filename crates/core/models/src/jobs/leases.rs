@@ -6,15 +6,16 @@
 use quorate_store::Tables;
 
 use super::apply_context::{ActionResult, ApplyContext};
+use super::deadlines::DeadlineKind;
 use super::ids::{Identity, ObjectNumber};
-use super::indexes::{self, DeadlineClock, DeadlineKind};
 use super::object_rows::Executor;
 use super::objects::{self, StoredObject};
 use super::policy::{JobsPolicy, policy};
 use super::process::NANOS_PER_SECOND;
 use super::result::JobsResult;
+use super::rows;
 use super::tables::{JOBS_IDENTITIES, JOBS_LEASES};
-use super::{executors, lifecycle, rows};
+use super::tasks::Task;
 
 impl JobsPolicy {
     /// Returns the minimum interval between lease renewals. Leases are extended by this amount to compensate.
@@ -37,45 +38,40 @@ pub fn busy_executors(tables: &Tables, identity: Identity) -> Vec<StoredObject<E
 
 pub(super) fn renew_leases(context: &mut ApplyContext<'_>) -> ActionResult {
     for executor in busy_executors(context.tables, context.sender) {
+        let colony = executor.value.colony;
         objects::update(
             context.tables,
             executor.number,
             &Executor { last_seen: context.now(), ..executor.value },
         );
-        extend_lease(context, executor.number);
+        extend_lease(context, colony, executor.number);
     }
     Ok(JobsResult::Done)
 }
 
-pub(super) fn extend_lease(context: &mut ApplyContext<'_>, executor: ObjectNumber) {
+pub(super) fn extend_lease(context: &mut ApplyContext<'_>, colony: ObjectNumber, executor: ObjectNumber) {
     let policy = policy(context.tables);
-    drop_lease(context.tables, executor);
+    drop_lease(context.tables, colony, executor);
     if policy.lease_secs > 0 {
         let nanos = u64::from(policy.lease_secs) * NANOS_PER_SECOND + policy.renewal_nanos();
         let end = context.timestamps.cluster_time.0.saturating_add(nanos);
         context.tables.put(JOBS_LEASES, &executor.key(), &rows::encode(&end), None);
-        indexes::set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Lease, executor, 0, end);
+        DeadlineKind::Lease.of(colony, executor).set(context.tables, 0, end);
     }
 }
 
-fn drop_lease(tables: &mut Tables, executor: ObjectNumber) {
+pub(super) fn drop_lease(tables: &mut Tables, colony: ObjectNumber, executor: ObjectNumber) {
     if let Some(end) = tables.get(JOBS_LEASES, &executor.key()).map(|entry| rows::decode(entry.row)) {
         tables.remove(JOBS_LEASES, &executor.key());
-        indexes::set_deadline(tables, DeadlineClock::Cluster, DeadlineKind::Lease, executor, end, 0);
+        DeadlineKind::Lease.of(colony, executor).set(tables, end, 0);
     }
 }
 
 /// Expires an executor's lease. The executor remains a member of its colony and may request work again.
-pub(super) fn expire_lease(context: &mut ApplyContext<'_>, executor: ObjectNumber) {
-    drop_lease(context.tables, executor);
-    let executor = objects::get(context.tables, executor).filter(|_| policy(context.tables).lease_secs > 0);
-    for process in
-        executor.map(|executor| executors::processes_run_by(context.tables, &executor)).unwrap_or_default()
-    {
-        lifecycle::time_out(
-            context,
-            process,
-            "The executor's lease expired because it stopped contacting the server",
-        );
+pub(super) fn expire_lease(context: &mut ApplyContext<'_>, colony: ObjectNumber, executor: ObjectNumber) {
+    drop_lease(context.tables, colony, executor);
+    if policy(context.tables).lease_secs > 0 {
+        Task::ReleaseProcesses { executor, started_through: context.now(), is_timeout: true }
+            .start(context, colony);
     }
 }

@@ -6,28 +6,22 @@ use super::access::{self, ColonyMember};
 use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::backlog::{self, HistoryItem};
 use super::command::{AssignAttempt, JobSpec, JobsSettings, ProcessOutcome};
+use super::deadlines::DeadlineKind;
 use super::feed::{JobsEvent, JobsEventKind};
 use super::ids::{Identity, ObjectNumber};
-use super::indexes::{self, DeadlineClock, DeadlineKind, parse_deadline};
-use super::object_rows::{Executor, ExecutorState, Function};
-use super::process::{
-    NANOS_PER_SECOND, Process, ProcessBody, ProcessState, ProcessTags, deadline, priority_time,
-};
-use super::query::{count_processes, get_process};
+use super::object_rows::{Executor, Function};
+use super::process::{Process, ProcessBody, ProcessState, ProcessTags, deadline, priority_time};
+use super::query::{count_processes, get_process, is_visible};
 use super::queues::{self, Resources};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
-use super::tables::{JOBS_DEADLINES, JOBS_OUTCOMES, JOBS_PROCESSES};
-use super::{
-    attempts, channels, colonies, executors, leases, numbering, objects, policy, removal, workflows,
-};
+use super::tables::{JOBS_OUTCOMES, JOBS_PROCESSES};
+use super::{attempts, colonies, indexes, leases, numbering, objects, policy, removal, retention, workflows};
 use crate::mutants::planted;
 
 /// How long the channels of a process remain readable after it is closed.
 const CHANNELS_AFTER_END_SECS: i32 = 600;
-/// The maximum number of deadlines that one command expires.
-const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
 /// The identity on whose behalf a process runs.
 pub(super) struct Initiator {
@@ -39,11 +33,10 @@ pub(super) struct Initiator {
 #[derive(Default)]
 pub(super) struct ProcessOrigin<'a> {
     pub graph: Option<ObjectNumber>,
-    pub waits_for_parents: bool,
-    /// A JSON array of outputs from the previous run. Empty if there is none.
+    pub open_parents: u32,
+    pub has_start_input: bool,
+    /// The input of an imported process, as a JSON array. Empty if there is none.
     pub input: &'a str,
-    /// A JSON array that overrides the specification's arguments. Empty if there is no override.
-    pub arguments: &'a str,
 }
 
 pub(super) fn submit(context: &mut ApplyContext<'_>, colony: &Name, job: &JobSpec) -> ActionResult {
@@ -91,7 +84,8 @@ pub(super) fn create_with(
     let process = Process {
         colony,
         graph: origin.graph,
-        waits_for_parents: origin.waits_for_parents,
+        open_parents: origin.open_parents,
+        has_start_input: origin.has_start_input,
         priority_time: priority_time(now, job.priority),
         submitted: now,
         queued: now,
@@ -111,12 +105,13 @@ pub(super) fn create_with(
         initiator_name: initiator.name.clone(),
         spec: job.spec.clone(),
         input: origin.input.to_owned(),
-        arguments: origin.arguments.to_owned(),
         channels: job.channels.clone(),
     };
     queues::put_targets(context.tables, number, &job.executors);
-    let (key, row) = (number.key(), rows::encode(&process));
-    rows::put_with_body(context.tables, JOBS_PROCESSES, &key, &row, &rows::encode(&body));
+    let (key, row, body) = (number.key(), rows::encode(&process), rows::encode(&body));
+    context.charge(job.executors.len());
+    context.charge_body(&body);
+    rows::put_with_body(context.tables, JOBS_PROCESSES, &key, &row, &body);
     indexes::update_process(context, number, None, Some(&process));
     number
 }
@@ -134,8 +129,7 @@ pub(super) fn assign(
     {
         return Ok(JobsResult::Assigned(process));
     }
-    let first =
-        queues::first_assignable(context.tables, &executor.value, offer).filter(|_| !colony.value.paused);
+    let first = if colony.value.paused { None } else { next_process(context, &executor.value, offer) };
     if let Some(number) = first {
         start(context, number, executor.number);
         attempts::record_attempt(context.tables, executor.number, attempt, number);
@@ -148,12 +142,30 @@ pub(super) fn assign(
         executor.number,
         &Executor { last_seen: context.now(), ..executor.value },
     );
-    leases::extend_lease(context, executor.number);
+    leases::extend_lease(context, colony.number, executor.number);
     Ok(match first {
         Some(process) => JobsResult::Assigned(process),
         None if colony.value.paused => JobsResult::Paused,
         None => JobsResult::NoWork,
     })
+}
+
+/// Returns the process to assign. The processes of a removed workflow stay queued until they are swept, and
+/// are removed here if they are in the way.
+fn next_process(
+    context: &mut ApplyContext<'_>,
+    executor: &Executor,
+    offer: Resources,
+) -> Option<ObjectNumber> {
+    loop {
+        let number = queues::first_assignable(context.tables, executor, offer)?;
+        let process = get_process(context.tables, number).expect("a queued process exists");
+        if is_visible(context.tables, &process) {
+            return Some(number);
+        }
+        context.spend(queues::LOOKUP_WORK).ok()?;
+        removal::delete_process(context, number, &process);
+    }
 }
 
 pub(super) fn is_running_on(tables: &Tables, process: ObjectNumber, executor: ObjectNumber) -> bool {
@@ -179,7 +191,7 @@ fn start(context: &mut ApplyContext<'_>, number: ObjectNumber, executor: ObjectN
 }
 
 /// Moves a running process back to the waiting state.
-fn requeue(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, retries: u32) {
+pub(super) fn requeue(context: &mut ApplyContext<'_>, number: ObjectNumber, before: &Process, retries: u32) {
     let waiting = Process {
         state: ProcessState::Waiting,
         queued: context.now(),
@@ -288,7 +300,7 @@ pub(super) fn set_final_state(
     space::account_process(context.tables, number, SpaceChange::Add);
     if super::channels::has_entries(context.tables, number) {
         let at = deadline(context.timestamps.cluster_time.0, CHANNELS_AFTER_END_SECS);
-        indexes::set_deadline(context.tables, DeadlineClock::Cluster, DeadlineKind::Channels, number, 0, at);
+        DeadlineKind::Channels.of(before.colony, number).set(context.tables, 0, at);
     }
 }
 
@@ -322,41 +334,9 @@ pub(super) fn configure(context: &mut ApplyContext<'_>, settings: JobsSettings) 
     let was_enabled = policy::needs_sweeps(context);
     context.meta.settings = settings;
     if policy::needs_sweeps(context) && !was_enabled {
-        removal::schedule_sweep(context);
+        retention::schedule_sweep(context, retention::SWEEP_INTERVAL_NANOS);
     }
     Ok(JobsResult::Done)
-}
-
-/// Expires everything whose deadline has passed at this entry's cluster time.
-pub(super) fn expire(context: &mut ApplyContext<'_>) -> ActionResult {
-    for _ in 0..EXPIRED_PER_COMMAND_MAX {
-        let Some((time, kind, number)) = first_deadline(context.tables, DeadlineClock::Cluster) else {
-            break;
-        };
-        if time > context.timestamps.cluster_time.0 {
-            break;
-        }
-        match kind {
-            DeadlineKind::Process => time_out(context, number, "Maximum execution time limit exceeded"),
-            DeadlineKind::Lease => leases::expire_lease(context, number),
-            DeadlineKind::Channels => {
-                indexes::set_deadline(context.tables, DeadlineClock::Cluster, kind, number, time, 0);
-                channels::remove_channels(context.tables, number);
-            }
-            DeadlineKind::Sweep => {
-                indexes::set_deadline(context.tables, DeadlineClock::Cluster, kind, number, time, 0);
-                removal::sweep(context);
-            }
-            // These are started by their own commands, which may need to load bodies.
-            DeadlineKind::Generator | DeadlineKind::Cron => break,
-        }
-    }
-    Ok(JobsResult::Done)
-}
-
-fn first_deadline(tables: &Tables, clock: DeadlineClock) -> Option<(u64, DeadlineKind, ObjectNumber)> {
-    let keys = rows::keys_with_prefix(tables, JOBS_DEADLINES, &[clock as u8], 1);
-    keys.first().and_then(|key| parse_deadline(key))
 }
 
 /// Handles a process that waited or ran for too long. `reason` is the error recorded if it was running.
@@ -373,29 +353,10 @@ pub(super) fn time_out(context: &mut ApplyContext<'_>, number: ObjectNumber, rea
     }
 }
 
-/// Requeues an executor's running processes and removes the executor from its colony.
-pub(super) fn unregister(context: &mut ApplyContext<'_>, executor: &objects::StoredObject<Executor>) {
-    for number in executors::processes_run_by(context.tables, executor) {
-        let before = get_process(context.tables, number).expect("the process was just looked up");
-        requeue(context, number, &before, before.retries);
-    }
-    colonies::remove_functions(context.tables, executor.value.colony, &executor.value.name);
-    let identity = access::identity_key(executor.value.id, executor.value.colony);
-    context.tables.remove(super::tables::JOBS_IDENTITIES, &identity);
-    let unregistered = Executor { state: ExecutorState::Unregistered, running: 0, ..executor.value.clone() };
-    objects::update(context.tables, executor.number, &unregistered);
-}
-
 pub(super) fn pause(context: &mut ApplyContext<'_>, colony: &Name, paused: bool) -> ActionResult {
     let result = colonies::change_colony(context, colony, |colony| colony.paused = paused)?;
     if let (JobsResult::Stored(colony), false) = (&result, paused) {
         context.events.push(JobsEvent { colony: *colony, kind: JobsEventKind::Resumed });
     }
     Ok(result)
-}
-
-/// Returns the cutoff time: an executor last seen before it is stale.
-pub(super) fn stale_before(context: &ApplyContext<'_>) -> Option<u64> {
-    let secs = u64::from(context.meta.settings.stale_after_secs);
-    (secs > 0).then(|| context.now().saturating_sub(secs * NANOS_PER_SECOND))
 }

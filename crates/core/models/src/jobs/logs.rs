@@ -8,13 +8,14 @@ use quorate_store::{BodyLocation, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
 use super::access::{self, ColonyMember};
-use super::apply_context::{ActionResult, ActionStop, ApplyContext};
+use super::apply_context::{ActionResult, ApplyContext, StepResult};
 use super::backlog::{self, HistoryItem};
 use super::ids::ObjectNumber;
 use super::object_rows::Executor;
 use super::policy::policy;
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
+use super::scan::{KeyRange, ScanCursor};
 use super::space::{self, SpaceChange};
 use super::tables::JOBS_LOGS;
 use super::{colonies, lifecycle};
@@ -45,8 +46,7 @@ pub struct LogQuery {
     pub source: LogSource,
     /// Selects only messages after this wall clock time, in nanoseconds.
     pub since: u64,
-    pub max: usize,
-    /// Selects the newest matching messages instead of the oldest.
+    /// Whether the messages are visited newest first.
     pub latest: bool,
 }
 
@@ -70,34 +70,28 @@ fn key(index_kind: u8, number: ObjectNumber, time_ns: u64, sequence: u64) -> Vec
     [&prefix(index_kind, number)[..], &time_ns.to_be_bytes(), &sequence.to_be_bytes()].concat()
 }
 
-/// Returns the matching log messages, oldest first.
-#[must_use]
-pub fn logs(tables: &Tables, query: &LogQuery) -> Vec<LogMessage> {
+/// Visits the next page of matching log messages.
+pub fn visit_logs(
+    tables: &Tables,
+    query: &LogQuery,
+    cursor: &mut ScanCursor,
+    mut visit: impl FnMut(LogMessage) -> ControlFlow<()>,
+) {
     let (prefix, executor) = match query.source {
         LogSource::Process(process) => (prefix(BY_PROCESS, process), None),
         LogSource::Colony { colony, executor } => (prefix(BY_COLONY, colony), executor),
     };
     let from = [&prefix[..], &query.since.saturating_add(u64::from(query.since > 0)).to_be_bytes()].concat();
-    let end = rows::prefix_end(&prefix);
-    let mut messages = Vec::new();
-    let mut visit = |key: &[u8], entry: quorate_store::RowRef<'_>| {
+    let range =
+        KeyRange { table: JOBS_LOGS, from, end: rows::prefix_end(&prefix), is_reversed: query.latest };
+    cursor.next_page(tables, range, |key, entry| {
         let row: LogRow = rows::decode(entry.row);
-        if executor.is_none_or(|executor| executor == row.executor)
-            && let Some(message) = entry.body
-        {
-            let time_ns = u64::from_be_bytes(key[9..17].try_into().expect("a log key contains a timestamp"));
-            let process = Some(row.process).filter(|process| process.0 != 0);
-            messages.push(LogMessage { process, executor: row.executor, time_ns, message });
-        }
-        if messages.len() >= query.max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    };
-    if query.max > 0 && query.latest {
-        tables.scan_reverse(JOBS_LOGS, &from, end.as_deref(), &mut visit);
-        messages.reverse();
-    } else if query.max > 0 {
-        tables.scan(JOBS_LOGS, &from, end.as_deref(), &mut visit);
-    }
-    messages
+        let is_match = executor.is_none_or(|executor| executor == row.executor);
+        let Some(message) = entry.body.filter(|_| is_match) else { return ControlFlow::Continue(()) };
+        let time_ns = u64::from_be_bytes(key[9..17].try_into().expect("a log key contains a timestamp"));
+        let process = Some(row.process).filter(|process| process.0 != 0);
+        visit(LogMessage { process, executor: row.executor, time_ns, message })
+    });
 }
 
 /// Returns the log message that a backlog entry refers to.
@@ -165,11 +159,7 @@ pub(super) fn add_executor_log(
 
 /// Removes a colony's oldest log messages: those older than `cutoff_ns`, and those in excess of the maximum
 /// count.
-pub(super) fn sweep_logs(
-    context: &mut ApplyContext<'_>,
-    colony: ObjectNumber,
-    cutoff_ns: u64,
-) -> Result<(), ActionStop> {
+pub(super) fn sweep_logs(context: &mut ApplyContext<'_>, colony: ObjectNumber, cutoff_ns: u64) -> StepResult {
     let logs_max = u64::from(policy(context.tables).logs_max);
     if logs_max == 0 {
         return Ok(());
@@ -188,14 +178,14 @@ pub(super) fn remove_oldest_logs(
     context: &mut ApplyContext<'_>,
     colony: ObjectNumber,
     mut should_remove: impl FnMut(&ApplyContext<'_>, u64) -> bool,
-) -> Result<(), ActionStop> {
+) -> StepResult {
     let colony_prefix = prefix(BY_COLONY, colony);
     while let Some(oldest) = rows::keys_with_prefix(context.tables, JOBS_LOGS, &colony_prefix, 1).pop() {
         let time_and_sequence = &oldest[colony_prefix.len()..];
         if !should_remove(context, ObjectNumber::from_key(time_and_sequence).0) {
             break;
         }
-        context.charge_record()?;
+        context.spend(2)?;
         let row: LogRow = rows::decode(
             context.tables.get(JOBS_LOGS, &oldest).expect("the key was just returned by a scan").row,
         );
@@ -212,10 +202,10 @@ pub(super) fn remove_process_logs(
     context: &mut ApplyContext<'_>,
     process: ObjectNumber,
     colony: ObjectNumber,
-) -> Result<(), ActionStop> {
+) -> StepResult {
     let prefix = prefix(BY_PROCESS, process);
     while let Some(by_process) = rows::keys_with_prefix(context.tables, JOBS_LOGS, &prefix, 1).pop() {
-        context.charge_record()?;
+        context.spend(2)?;
         let mut by_colony = self::prefix(BY_COLONY, colony);
         by_colony.extend_from_slice(&by_process[prefix.len()..]);
         space::account_log(context.tables, &by_colony, SpaceChange::Subtract);
@@ -223,13 +213,4 @@ pub(super) fn remove_process_logs(
         rows::remove(context.tables, JOBS_LOGS, &by_process);
     }
     Ok(())
-}
-
-/// Removes the remaining logs of a colony. These are executor logs, since process logs were removed with
-/// their processes.
-pub(super) fn remove_colony_logs(
-    context: &mut ApplyContext<'_>,
-    colony: ObjectNumber,
-) -> Result<(), ActionStop> {
-    remove_oldest_logs(context, colony, |_, _| true)
 }

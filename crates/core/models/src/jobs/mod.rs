@@ -7,11 +7,13 @@
 //!
 //! See `command` for the commands, `result` for their results, `access` for authorization, `dispatch` for the
 //! function that applies each command, `apply_context` for the context that it receives, `process` and
-//! `graph` for the rows, `indexes` for the data derived from them, `queues` for assignment order, `timer` for
-//! the leader's timers, `query` for reads, and `feed` for notifying waiters.
+//! `graph` for the rows, `indexes` for the data derived from them, `queues` for assignment order, `tasks` for
+//! work that takes several commands, `deadlines` and `timer` for the leader's timers,
+//! `query` for reads, and `feed` for notifying waiters.
 //!
 //! Invariants:
 //! - A command is authorized when it is applied, against the same tables that it changes.
+//! - The work of a command does not grow with the amount of stored data.
 //! - All indexes are derived from the process and graph rows alone.
 //! - Whether a deadline has passed is decided by the timestamps of the entry that acts on it, so nothing is
 //!   done twice.
@@ -30,8 +32,11 @@ mod codec;
 mod colonies;
 mod command;
 mod crons;
+mod deadlines;
 mod dispatch;
+mod edges;
 mod executors;
+mod expiry;
 mod feed;
 mod files;
 mod generators;
@@ -53,15 +58,19 @@ mod query;
 mod queues;
 mod removal;
 mod result;
+mod retention;
 mod rows;
+mod scan;
 mod schedule;
 mod space;
 pub mod tables;
+mod tasks;
 mod timer;
 mod workflows;
 
 pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner};
 pub use aliases::{id_of, number_by_alias};
+pub use apply_context::STEP_WORK_MAX;
 pub use attributes::{attribute_id, process_of_attribute};
 pub use backlog::{BacklogEntry, HistoryItem, backlog, last_position, written_position};
 pub use blueprints::reconcile_cron_name;
@@ -73,11 +82,11 @@ pub use command::{
 };
 pub use crons::concat_json_arrays;
 pub use feed::{Feed, JobsEvent, JobsEventKind};
-pub use files::{files, labels};
-pub use graph::{GraphBody, ProcessGraph};
+pub use generators::GENERATOR_ARGUMENTS_MAX;
+pub use graph::{GraphBody, ProcessGraph, START_INPUT_BYTES_MAX, StartInput};
 pub use ids::{Identity, ObjectId, ObjectNumber, Salt};
 pub use leases::busy_executors;
-pub use logs::{LogMessage, LogQuery, LogSource, log, logs};
+pub use logs::{LogMessage, LogQuery, LogSource, log, visit_logs};
 pub use model::Jobs;
 pub use nonces::{Nonce, colony_of_identity, is_known_identity};
 pub use numbering::number_at;
@@ -85,16 +94,21 @@ pub use object_rows::{
     Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, DurationStats, Executor, ExecutorState,
     File, Function, Generator, Location, Snapshot, User,
 };
-pub use objects::{NamedObject, ObjectKind, StoredObject, count_objects, find, get, list};
+pub use objects::{
+    NamedObject, ObjectKind, StoredObject, count_objects, find, get, list, visible_object, visit_objects,
+};
 pub use policy::{JobsPolicy, policy};
 pub use process::{Process, ProcessBody, ProcessLimits, ProcessState, ProcessTags};
 pub use query::{
     ColonyCounts, JobsMeta, ListFilter, attributes, counts, get_graph, get_process, graph_and_body,
-    members_of_graph, meta, outcome, parents_and_children, process_and_body, visit_graphs, visit_processes,
+    members_of_graph, meta, outcome, parents_and_children, process_and_body, process_part_count, start_input,
+    visible_graph, visible_process, visit_graphs, visit_processes,
 };
 pub use queues::{Placement, Resources, has_work, targets};
 pub use result::{JobsRejection, JobsResult};
 pub use rows::{NAME_BYTES_MAX, Name, NameError};
+pub use scan::ScanCursor;
 pub use schedule::{Schedule, ScheduleError};
 pub use space::{space_max, space_used};
+pub use tasks::has_unfinished_work;
 pub use timer::JobsTimer;

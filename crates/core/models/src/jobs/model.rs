@@ -3,18 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, WallTime};
+use quorate_ids::WallTime;
 use quorate_store::Tables;
 
 use super::apply_context::{ActionStop, ApplyContext};
 use super::codec::{KIND_BASE, decode};
+use super::deadlines::{self, DeadlineClock, NextDeadline};
 use super::feed::{Feed, JobsEvent};
-use super::indexes::{DeadlineClock, parse_deadline};
 use super::object_rows::Cron;
 use super::objects;
-use super::tables::JOBS_DEADLINES;
-use super::timer::{JobsTimer, NextCron, NextDeadline};
-use super::{Command, DecodeError, JobsResult, dispatch, rows, tables};
+use super::timer::{JobsTimer, NextCron};
+use super::{Command, DecodeError, JobsAction, JobsResult, dispatch, tables};
 use crate::{
     ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId, TableSpec,
 };
@@ -25,6 +24,9 @@ pub struct Jobs {
     next_deadline: Option<NextDeadline>,
     next_cron: Option<NextCron>,
     events: Vec<JobsEvent>,
+    /// The total work of the leader's commands since the model was opened. It paces the leader's timer and has
+    /// no effect on the tables.
+    timer_work: u64,
 }
 
 impl Jobs {
@@ -36,22 +38,23 @@ impl Jobs {
         self.next_cron.as_ref()
     }
 
+    pub(super) fn timer_work(&self) -> u64 {
+        self.timer_work
+    }
+
     fn refresh_deadlines(&mut self, tables: &Tables) {
-        let earliest = |clock: DeadlineClock| {
-            let keys = rows::keys_with_prefix(tables, JOBS_DEADLINES, &[clock as u8], 1);
-            keys.first().and_then(|key| parse_deadline(key))
-        };
-        self.next_deadline = earliest(DeadlineClock::Cluster).map(|(time, kind, number)| NextDeadline {
-            at: ClusterTime(time),
-            kind,
-            number,
-        });
-        let cron = earliest(DeadlineClock::Wall);
-        let cached = self.next_cron.as_ref().map(|cron| (cron.planned.0, cron.number));
-        if cron.map(|(planned, _, number)| (planned, number)) != cached {
-            self.next_cron = cron.and_then(|(planned, _, number)| {
-                let schedule = objects::get::<Cron>(tables, number)?.value.schedule;
-                Some(NextCron { number, planned: WallTime(planned), schedule })
+        self.next_deadline = deadlines::next(tables, DeadlineClock::Cluster);
+        let next = deadlines::next(tables, DeadlineClock::Wall);
+        let cached = self.next_cron.as_ref().map(|cron| (cron.number, cron.planned.0, cron.due.0));
+        if next.map(|next| (next.deadline.number, next.time, next.due)) != cached {
+            self.next_cron = next.and_then(|NextDeadline { deadline, time, due }| {
+                let schedule = objects::get::<Cron>(tables, deadline.number)?.value.schedule;
+                Some(NextCron {
+                    number: deadline.number,
+                    planned: WallTime(time),
+                    due: WallTime(due),
+                    schedule,
+                })
             });
         }
     }
@@ -109,9 +112,14 @@ impl Model for Jobs {
         let step = match outcome {
             Ok(result) => ApplyStep::Done(result),
             Err(ActionStop::Rejected(rejection)) => ApplyStep::Done(JobsResult::Rejected(rejection)),
-            Err(ActionStop::SliceExhausted) => ApplyStep::More,
             Err(ActionStop::NeedBodies(bodies)) => return ApplyStep::NeedBodies(bodies),
         };
+        if matches!(
+            command.action,
+            JobsAction::Expire { .. } | JobsAction::FireCron { .. } | JobsAction::FlushGenerator { .. }
+        ) {
+            self.timer_work += context.work;
+        }
         self.refresh_deadlines(tables);
         step
     }

@@ -198,6 +198,22 @@ impl NamedObject for Colony {
     }
 }
 
+impl NamedObject for Blueprint {
+    const KIND: ObjectKind = ObjectKind::Blueprint;
+
+    fn colony(&self) -> ObjectNumber {
+        self.colony
+    }
+
+    fn key(&self, _: ObjectNumber) -> Vec<u8> {
+        self.name.key()
+    }
+
+    fn group(&self) -> Option<Vec<u8>> {
+        Some(Name::keys(&[&self.kind, &self.location]))
+    }
+}
+
 objects! {
     Executor: |one, _number| Name::keys(&[&one.name]);
     User: |one, _number| Name::keys(&[&one.name]);
@@ -208,7 +224,6 @@ objects! {
     File: |one, number| [Name::keys(&[&one.label, &one.name]), number.key().to_vec()].concat();
     Snapshot: |one, _number| Name::keys(&[&one.name]);
     BlueprintDefinition: |one, _number| Name::keys(&[&one.name]);
-    Blueprint: |one, _number| Name::keys(&[&one.name]);
     BlueprintChange: |one, number| [one.blueprint.key(), number.key()].concat();
 }
 
@@ -272,6 +287,8 @@ mod tests {
             deadline: largest,
             executor: Some(colony),
             retries: u32::MAX,
+            open_parents: u32::MAX,
+            attribute_bytes: largest,
             limits,
             tags: ProcessTags { executor_type: u32::MAX, initiator: u32::MAX, label: u32::MAX },
             placement: Some(Placement {

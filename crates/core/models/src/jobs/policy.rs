@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::apply_context::{ActionResult, ApplyContext};
 use super::result::JobsResult;
-use super::tables::{JOBS_BACKLOG, JOBS_SINGLETONS};
-use super::{removal, rows};
+use super::tables::JOBS_SINGLETONS;
+use super::{backlog, retention, rows};
 
 const KEY: &[u8] = b"policy";
 
@@ -29,12 +29,12 @@ pub fn policy(tables: &Tables) -> JobsPolicy {
 
 pub(super) fn set_policy(context: &mut ApplyContext<'_>, policy: JobsPolicy) -> ActionResult {
     if policy.backlog_max == 0 {
-        removal::remove_with_prefix(context, JOBS_BACKLOG, b"")?;
+        backlog::mark_written(context, u64::MAX)?;
     }
     let was_enabled = needs_sweeps(context);
     context.tables.put(JOBS_SINGLETONS, KEY, &rows::encode(&policy), None);
     if needs_sweeps(context) && !was_enabled {
-        removal::schedule_sweep(context);
+        retention::schedule_sweep(context, retention::SWEEP_INTERVAL_NANOS);
     }
     Ok(JobsResult::Done)
 }

@@ -77,8 +77,12 @@ pub struct Process {
     pub colony: ObjectNumber,
     pub graph: Option<ObjectNumber>,
     pub state: ProcessState,
-    /// Whether the process is waiting for other processes of its workflow.
-    pub waits_for_parents: bool,
+    /// The number of parents in its workflow that have not succeeded yet.
+    pub open_parents: u32,
+    /// Whether the process receives the input with which its workflow was started.
+    pub has_start_input: bool,
+    /// The accounted size of its attributes.
+    pub attribute_bytes: u64,
     /// Queue order: the lowest value is assigned first.
     pub priority_time: i64,
     pub submitted: u64,
@@ -104,10 +108,8 @@ pub struct ProcessBody {
     pub initiator_name: Name,
     /// The specification, as JSON.
     pub spec: String,
-    /// The input passed on by a cron, as a JSON array. Empty if there is none.
+    /// The input of an imported process, as a JSON array. Empty if there is none.
     pub input: String,
-    /// A JSON array that overrides the specification's arguments. Empty if there is no override.
-    pub arguments: String,
     /// The names of the process's channels.
     pub channels: Vec<Name>,
 }
@@ -124,7 +126,7 @@ impl Process {
     /// Returns whether the process can be assigned to an executor.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.state == ProcessState::Waiting && !self.waits_for_parents
+        self.state == ProcessState::Waiting && self.open_parents == 0
     }
 
     /// Returns the key that orders the process among those in the same state.

@@ -5,17 +5,19 @@ use std::ops::ControlFlow;
 use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
 
+use super::access::colony_exists;
 use super::command::JobsSettings;
+use super::edges::EdgeKind;
 use super::graph::ProcessGraph;
 use super::ids::{Identity, ObjectNumber, Salt};
-use super::indexes::{ListKind, list_prefix};
+use super::indexes::{ListKind, list_prefix, listed_number};
 use super::process::{Process, ProcessState, ProcessTags};
 use super::queues::sortable_bytes;
 use super::rows;
+use super::scan::{KeyRange, ScanCursor};
 use super::tables::{
-    JOBS_ATTRIBUTES, JOBS_EDGES, JOBS_GRAPHS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
+    JOBS_ATTRIBUTES, JOBS_GRAPHS, JOBS_INPUTS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
 };
-use super::workflows::{EdgeKind, edge_prefix};
 
 /// The cluster-wide state of the jobs model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,11 +55,43 @@ pub fn get_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
     tables.get(JOBS_PROCESSES, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// Returns a process and the location of its body.
+/// Returns whether the colony and the workflow of a process still exist. If not, it is waiting to be swept.
+pub(super) fn is_visible(tables: &Tables, process: &Process) -> bool {
+    colony_exists(tables, process.colony)
+        && process.graph.is_none_or(|graph| tables.get(JOBS_GRAPHS, &graph.key()).is_some())
+}
+
+/// Returns a process, unless its colony or workflow has been removed.
+#[must_use]
+pub fn visible_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
+    get_process(tables, number).filter(|process| is_visible(tables, process))
+}
+
+/// Returns a workflow, unless its colony has been removed.
+#[must_use]
+pub fn visible_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> {
+    get_graph(tables, number).filter(|graph| colony_exists(tables, graph.colony))
+}
+
+/// Returns the location of the [`StartInput`](super::StartInput) that a process receives, if any.
+#[must_use]
+pub fn start_input(tables: &Tables, process: &Process) -> Option<BodyLocation> {
+    tables.get(JOBS_INPUTS, &process.graph.filter(|_| process.has_start_input)?.key())?.body
+}
+
+/// Returns the total number of a process's attributes, parents and children, without reading them all.
+#[must_use]
+pub fn process_part_count(tables: &Tables, process: ObjectNumber) -> usize {
+    rows::count_with_prefix(tables, JOBS_ATTRIBUTES, &process.key()) as usize
+        + EdgeKind::Parent.of(process).len(tables)
+        + EdgeKind::Child.of(process).len(tables)
+}
+
+/// Returns a visible process and the location of its body.
 #[must_use]
 pub fn process_and_body(tables: &Tables, number: ObjectNumber) -> Option<(Process, BodyLocation)> {
     let entry = tables.get(JOBS_PROCESSES, &number.key())?;
-    Some((rows::decode(entry.row), entry.body?))
+    Some((rows::decode(entry.row), entry.body?)).filter(|(process, _)| is_visible(tables, process))
 }
 
 #[must_use]
@@ -65,11 +99,10 @@ pub fn get_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> 
     tables.get(JOBS_GRAPHS, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// Returns a workflow and the location of its body, which names the initiator.
+/// Returns a visible workflow and the location of its body, which names the initiator.
 #[must_use]
 pub fn graph_and_body(tables: &Tables, number: ObjectNumber) -> Option<(ProcessGraph, BodyLocation)> {
-    let entry = tables.get(JOBS_GRAPHS, &number.key())?;
-    Some((rows::decode(entry.row), entry.body?))
+    Some((visible_graph(tables, number)?, tables.get(JOBS_GRAPHS, &number.key())?.body?))
 }
 
 /// Returns the location of a process's outcome, or `None` if it has no output and no errors.
@@ -78,28 +111,19 @@ pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<BodyLocation> {
     tables.get(JOBS_OUTCOMES, &number.key())?.body
 }
 
-pub(super) fn edges(tables: &Tables, from: ObjectNumber, kind: EdgeKind) -> Vec<ObjectNumber> {
-    let prefix = edge_prefix(from, kind);
-    let mut to = Vec::new();
-    tables.scan(JOBS_EDGES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |_, entry| {
-        to.push(ObjectNumber::from_key(entry.row));
-        ControlFlow::Continue(())
-    });
-    to
-}
-
 #[must_use]
 pub fn parents_and_children(
     tables: &Tables,
     process: ObjectNumber,
 ) -> (Vec<ObjectNumber>, Vec<ObjectNumber>) {
-    (edges(tables, process, EdgeKind::Parent), edges(tables, process, EdgeKind::Child))
+    let read = |kind: EdgeKind| kind.of(process).read(tables, usize::MAX);
+    (read(EdgeKind::Parent), read(EdgeKind::Child))
 }
 
 /// Returns the processes of a workflow, in the order of its specification.
 #[must_use]
 pub fn members_of_graph(tables: &Tables, graph: ObjectNumber) -> Vec<ObjectNumber> {
-    edges(tables, graph, EdgeKind::Member)
+    EdgeKind::Member.of(graph).read(tables, usize::MAX)
 }
 
 /// Returns the kind, key and value location of each attribute of a process.
@@ -136,29 +160,32 @@ impl ListFilter {
     }
 }
 
-/// Visits processes in listing order: waiting ones by priority, running ones by start time, and closed ones
-/// newest first.
+/// Visits the next page of processes in listing order: waiting ones by priority, running ones by start time,
+/// and closed ones newest first.
 pub fn visit_processes(
     tables: &Tables,
     filter: &ListFilter,
+    cursor: &mut ScanCursor,
     mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>,
 ) {
-    scan(tables, ListKind::Process, filter, filter.state.is_closed(), &mut visit);
+    scan(tables, ListKind::Process, filter, cursor, filter.state.is_closed(), &mut visit);
 }
 
-/// Visits workflows, newest first.
+/// Visits the next page of workflows, newest first.
 pub fn visit_graphs(
     tables: &Tables,
     filter: &ListFilter,
+    cursor: &mut ScanCursor,
     mut visit: impl FnMut(ObjectNumber) -> ControlFlow<()>,
 ) {
-    scan(tables, ListKind::Graph, filter, true, &mut visit);
+    scan(tables, ListKind::Graph, filter, cursor, true, &mut visit);
 }
 
 fn scan(
     tables: &Tables,
     kind: ListKind,
     filter: &ListFilter,
+    cursor: &mut ScanCursor,
     newest_first: bool,
     visit: &mut dyn FnMut(ObjectNumber) -> ControlFlow<()>,
 ) {
@@ -167,20 +194,12 @@ fn scan(
     if filter.since > 0 {
         from.extend_from_slice(&sortable_bytes(i64::try_from(filter.since).unwrap_or(i64::MAX)));
     }
-    let end = rows::prefix_end(&prefix);
-    let mut visit_row = |key: &[u8], entry: quorate_store::RowRef<'_>| {
+    let range =
+        KeyRange { table: JOBS_LISTS, from, end: rows::prefix_end(&prefix), is_reversed: newest_first };
+    cursor.next_page(tables, range, |key, entry| {
         let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
-        if is_match {
-            visit(ObjectNumber::from_key(&key[key.len() - 8..]))
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
-    if newest_first {
-        tables.scan_reverse(JOBS_LISTS, &from, end.as_deref(), &mut visit_row);
-    } else {
-        tables.scan(JOBS_LISTS, &from, end.as_deref(), &mut visit_row);
-    }
+        if is_match { visit(listed_number(key)) } else { ControlFlow::Continue(()) }
+    });
 }
 
 /// The numbers of processes and workflows in a colony, by state.

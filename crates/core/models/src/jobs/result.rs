@@ -56,6 +56,8 @@ pub enum JobsRejection {
     NoChannel,
     #[error("the colony has reached its limit of {0} waiting or running processes")]
     ColonyFull(u32),
+    #[error("cannot add the {kind}: the colony has reached its limit of {max}; remove some first")]
+    TooManyObjects { kind: ObjectKind, max: u32 },
     #[error("channel log is full")]
     ChannelFull,
     #[error("{0} blueprints of this kind still exist")]
@@ -67,4 +69,10 @@ pub enum JobsRejection {
     OutOfSequence,
     #[error("The message is replayed: its nonce was used before")]
     Replayed,
+    #[error("too many nonces were used in the last minutes; send fewer requests and retry later")]
+    TooManyNonces,
+    #[error("the operation involves more than {max} {what}, which is the limit")]
+    TooLarge { what: &'static str, max: u64 },
+    #[error("a removed colony is still being deleted; retry the import when that has finished")]
+    ColonyRemovalPending,
 }

@@ -4,7 +4,7 @@
 //! declaration order, numbers as varints.
 
 use bytes::Bytes;
-use quorate_store::{BodyLocation, ResidentBody, TableId, Tables};
+use quorate_store::{BodyLocation, ResidentBody, RowRef, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -120,10 +120,6 @@ pub(super) fn body(
     }
 }
 
-/// The maximum total size of the input that a cron or generator passes to a workflow, summed over the copies
-/// that the root processes receive.
-pub(super) const COPIED_BYTES_MAX: u64 = 128 << 20;
-
 /// Returns the longest prefix of the bodies whose total size is at most `bytes_max`.
 pub(super) fn take_within_bytes(
     locations: impl IntoIterator<Item = BodyLocation>,
@@ -170,6 +166,37 @@ pub(super) fn keys_with_prefix(tables: &Tables, table: TableId, prefix: &[u8], m
         if keys.len() == max { std::ops::ControlFlow::Break(()) } else { std::ops::ControlFlow::Continue(()) }
     });
     keys
+}
+
+/// Returns the first key that starts with `prefix`.
+pub(super) fn first_key(tables: &Tables, table: TableId, prefix: &[u8]) -> Option<Vec<u8>> {
+    next_key(tables, table, prefix, prefix)
+}
+
+/// Returns the first key that starts with `prefix` and is not less than `from`.
+pub(super) fn next_key(tables: &Tables, table: TableId, prefix: &[u8], from: &[u8]) -> Option<Vec<u8>> {
+    let read = |key: &[u8], _: RowRef<'_>| key.starts_with(prefix).then(|| key.to_vec());
+    crate::scans::first(tables, table, (from.max(prefix), None), read)?
+}
+
+/// Returns the last key that starts with `prefix`.
+pub(super) fn last_key(tables: &Tables, table: TableId, prefix: &[u8]) -> Option<Vec<u8>> {
+    let mut last = None;
+    tables.scan_reverse(table, prefix, prefix_end(prefix).as_deref(), &mut |key, _| {
+        last = Some(key.to_vec());
+        std::ops::ControlFlow::Break(())
+    });
+    last
+}
+
+pub(super) fn count_with_prefix(tables: &Tables, table: TableId, prefix: &[u8]) -> u64 {
+    tables.count(table, prefix, prefix_end(prefix).as_deref())
+}
+
+/// Returns the least key that is greater than `key`.
+pub(super) fn successor(mut key: Vec<u8>) -> Vec<u8> {
+    key.push(0);
+    key
 }
 
 /// Returns the first key after all keys that start with `prefix`, or `None` for the end of the table.

@@ -2,34 +2,31 @@
 //! attributes, and its logs. When a colony exceeds the limit, the oldest are removed.
 //!
 //! Nothing is counted while there is no limit. Data that already exists when a limit is set is counted by the
-//! sweeps, in slices.
+//! next sweep.
 //!
 //! Invariant: a colony's total is the size of all of its history whose keys precede the [`SpaceMeter`]'s
 //! cursors.
 
-use std::ops::ControlFlow;
-
-use quorate_store::{BodyLocation, TableId, Tables};
+use quorate_store::{TableId, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::apply_context::{ActionResult, ActionStop, ApplyContext};
+use super::apply_context::{ActionResult, ApplyContext, StepResult};
 use super::ids::ObjectNumber;
-use super::indexes::ListKind;
-use super::logs::{self, BY_COLONY};
-use super::process::{Process, ProcessState};
-use super::query::{get_graph, get_process};
-use super::removal::{self, SWEEP_CONTINUE_NANOS};
+use super::logs::BY_COLONY;
+use super::process::NANOS_PER_SECOND;
+use super::query::get_process;
 use super::result::JobsResult;
-use super::tables::{JOBS_ATTRIBUTES, JOBS_LOGS, JOBS_OUTCOMES, JOBS_PROCESSES, JOBS_SPACE};
-use super::{backlog, policy, rows};
-use crate::SLICE_RECORDS_MAX;
+use super::tables::{JOBS_LOGS, JOBS_OUTCOMES, JOBS_PROCESSES, JOBS_SPACE};
+use super::{policy, retention, rows};
 
+/// The delay of the first sweep after a limit is set.
+const FIRST_SWEEP_NANOS: u64 = NANOS_PER_SECOND / 50;
 /// The approximate overhead of a body: its record, its row and its index entries.
 const BODY_OVERHEAD_BYTES: u64 = 128;
 /// A key that sorts after all process and log keys.
 const END: &[u8] = &[u8::MAX];
 
-/// The space limit, and the progress of counting and removal.
+/// The space limit, and the progress of counting.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SpaceMeter {
     /// The limit per colony. 0 means unlimited.
@@ -37,9 +34,6 @@ struct SpaceMeter {
     /// Rows with keys before these cursors have been counted.
     processes_before: Vec<u8>,
     logs_before: Vec<u8>,
-    /// A process or workflow whose removal has started. The removal is completed even if part of it already
-    /// freed enough space.
-    removing: Option<ObjectNumber>,
 }
 
 /// Whether bytes are added to the history or removed from it.
@@ -65,23 +59,14 @@ pub fn space_used(tables: &Tables, colony: ObjectNumber) -> u64 {
     tables.get(JOBS_SPACE, &colony.key()).map_or(0, |entry| rows::decode(entry.row))
 }
 
-/// Returns the accounted size of the rows that start with `prefix`.
-fn accounted_bytes(tables: &Tables, table: TableId, prefix: &[u8]) -> u64 {
-    let mut bytes = 0;
-    tables.scan(table, prefix, rows::prefix_end(prefix).as_deref(), &mut |_, entry| {
-        bytes += entry.body.map_or(0, |BodyLocation { len, .. }| u64::from(len)) + BODY_OVERHEAD_BYTES;
-        ControlFlow::Continue(())
-    });
-    bytes
+/// Returns the accounted size of a row whose body has `len` bytes.
+pub(super) fn accounted_len(len: usize) -> u64 {
+    len as u64 + BODY_OVERHEAD_BYTES
 }
 
-fn first_key(tables: &Tables, table: TableId, from: &[u8]) -> Option<Vec<u8>> {
-    let mut first = None;
-    tables.scan(table, from, None, &mut |key, _| {
-        first = Some(key.to_vec());
-        ControlFlow::Break(())
-    });
-    first
+/// Returns the accounted size of a row, or 0 if it does not exist.
+pub(super) fn accounted_bytes(tables: &Tables, table: TableId, key: &[u8]) -> u64 {
+    tables.get(table, key).map_or(0, |entry| accounted_len(entry.body.map_or(0, |body| body.len as usize)))
 }
 
 pub(super) fn set_space_limit(context: &mut ApplyContext<'_>, bytes_max: u64) -> ActionResult {
@@ -93,7 +78,7 @@ pub(super) fn set_space_limit(context: &mut ApplyContext<'_>, bytes_max: u64) ->
     }
     change_meter(context.tables, |meter| meter.bytes_max = bytes_max);
     if policy::needs_sweeps(context) && !was_enabled {
-        removal::schedule_sweep_in(context, SWEEP_CONTINUE_NANOS);
+        retention::schedule_sweep(context, FIRST_SWEEP_NANOS);
     }
     Ok(JobsResult::Done)
 }
@@ -123,13 +108,9 @@ pub(super) fn account_process(tables: &mut Tables, number: ObjectNumber, change:
     if key[..] < meter(tables).processes_before[..]
         && let Some(process) = get_process(tables, number).filter(|process| process.state.is_closed())
     {
-        let parts = [JOBS_PROCESSES, JOBS_OUTCOMES, JOBS_ATTRIBUTES];
-        adjust_total(
-            tables,
-            process.colony,
-            parts.iter().map(|table| accounted_bytes(tables, *table, &key)).sum(),
-            change,
-        );
+        let bytes =
+            accounted_bytes(tables, JOBS_PROCESSES, &key) + accounted_bytes(tables, JOBS_OUTCOMES, &key);
+        adjust_total(tables, process.colony, bytes + process.attribute_bytes, change);
     }
 }
 
@@ -146,84 +127,26 @@ pub(super) fn account_log(tables: &mut Tables, key: &[u8], change: SpaceChange) 
 }
 
 /// Counts the data that existed before the limit was set.
-fn count_existing_history(context: &mut ApplyContext<'_>) -> Result<(), ActionStop> {
-    let successor = |key: &[u8]| [key, &[0]].concat();
-    while let Some(key) = first_key(context.tables, JOBS_PROCESSES, &meter(context.tables).processes_before) {
-        context.charge_record()?;
-        change_meter(context.tables, |meter| meter.processes_before = successor(&key));
+pub(super) fn count_existing_history(context: &mut ApplyContext<'_>) -> StepResult {
+    let SpaceMeter { bytes_max, logs_before, .. } = meter(context.tables);
+    if bytes_max == 0 || logs_before == END {
+        return Ok(());
+    }
+    while let Some(key) =
+        rows::next_key(context.tables, JOBS_PROCESSES, b"", &meter(context.tables).processes_before)
+    {
+        context.spend(2)?;
+        change_meter(context.tables, |meter| meter.processes_before = rows::successor(key.clone()));
         account_process(context.tables, ObjectNumber::from_key(&key), SpaceChange::Add);
     }
     change_meter(context.tables, |meter| meter.processes_before = END.to_vec());
     while let Some(key) =
-        first_key(context.tables, JOBS_LOGS, &meter(context.tables).logs_before.max(vec![BY_COLONY]))
+        rows::next_key(context.tables, JOBS_LOGS, &[BY_COLONY], &meter(context.tables).logs_before)
     {
-        context.charge_record()?;
-        change_meter(context.tables, |meter| meter.logs_before = successor(&key));
+        context.spend(2)?;
+        change_meter(context.tables, |meter| meter.logs_before = rows::successor(key.clone()));
         account_log(context.tables, &key, SpaceChange::Add);
     }
     change_meter(context.tables, |meter| meter.logs_before = END.to_vec());
     Ok(())
-}
-
-/// Removes a colony's oldest history until the rest fits the limit. Never removes anything that is still
-/// waiting to be written to the history database.
-pub(super) fn sweep_space(context: &mut ApplyContext<'_>, colony: ObjectNumber) -> Result<(), ActionStop> {
-    let SpaceMeter { bytes_max, logs_before, removing, .. } = meter(context.tables);
-    if bytes_max == 0 {
-        return Ok(());
-    }
-    if logs_before != END {
-        count_existing_history(context)?;
-    }
-    removing.map_or(Ok(()), |number| delete_process_or_graph(context, number))?;
-    let fits = |context: &ApplyContext<'_>| space_used(context.tables, colony) <= bytes_max;
-    if fits(context) {
-        return Ok(());
-    }
-    let unwritten = backlog::unwritten_since(context.tables);
-    for (ended, number) in oldest_closed(context, colony, unwritten)? {
-        logs::remove_oldest_logs(context, colony, |context, time_ns| time_ns < ended && !fits(context))?;
-        if fits(context) {
-            return Ok(());
-        }
-        delete_process_or_graph(context, number)?;
-    }
-    logs::remove_oldest_logs(context, colony, |context, time_ns| time_ns < unwritten && !fits(context))
-}
-
-/// Returns the removable processes, or their workflows, with their end times, oldest first. Returns either
-/// all of them or more than one slice can remove.
-fn oldest_closed(
-    context: &mut ApplyContext<'_>,
-    colony: ObjectNumber,
-    before: u64,
-) -> Result<Vec<(u64, ObjectNumber)>, ActionStop> {
-    let mut oldest = Vec::new();
-    for state in ProcessState::ALL.into_iter().filter(|state| state.is_closed()) {
-        let enough = oldest.len() + SLICE_RECORDS_MAX;
-        removal::for_each_listed(context, (ListKind::Process, colony, state), |context, number| {
-            let Process { ended, graph, .. } =
-                get_process(context.tables, number).expect("a listed process exists");
-            if ended >= before || oldest.len() > enough {
-                return Ok(ControlFlow::Break(()));
-            }
-            let workflow = graph.and_then(|graph| get_graph(context.tables, graph));
-            if workflow.is_none_or(|workflow| workflow.is_finished() && workflow.ended < before) {
-                oldest.push((ended, graph.unwrap_or(number)));
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-    }
-    oldest.sort_unstable();
-    Ok(oldest)
-}
-
-/// Removes a process or a workflow, if it still exists.
-fn delete_process_or_graph(context: &mut ApplyContext<'_>, number: ObjectNumber) -> Result<(), ActionStop> {
-    let removed = match get_process(context.tables, number) {
-        Some(process) => removal::delete_process(context, number, &process),
-        None => removal::delete_graph(context, number),
-    };
-    change_meter(context.tables, |meter| meter.removing = removed.is_err().then_some(number));
-    removed
 }

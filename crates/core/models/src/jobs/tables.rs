@@ -29,7 +29,7 @@ pub const JOBS_TARGETS: TableId = TableId(0x38);
 pub const JOBS_OUTCOMES: TableId = TableId(0x39);
 /// The edges of workflows: members, parents and children.
 pub const JOBS_EDGES: TableId = TableId(0x3a);
-/// Deadlines, by time.
+/// Deadlines, by colony and time.
 pub const JOBS_DEADLINES: TableId = TableId(0x3b);
 /// Attributes of processes.
 pub const JOBS_ATTRIBUTES: TableId = TableId(0x3c);
@@ -55,6 +55,18 @@ pub const JOBS_SPACE: TableId = TableId(0x65);
 pub const JOBS_ATTEMPTS: TableId = TableId(0x66);
 /// The nonces of recent requests, by time.
 pub const JOBS_NONCES: TableId = TableId(0x67);
+/// The order in which the deadlines of the colonies are served.
+pub const JOBS_SCHEDULE: TableId = TableId(0x68);
+/// Unfinished removals, cascades and sweeps.
+pub const JOBS_TASKS: TableId = TableId(0x69);
+/// Running processes, by executor and start time.
+pub const JOBS_RUNNING: TableId = TableId(0x6a);
+/// The inputs with which crons and generators started workflows.
+pub const JOBS_INPUTS: TableId = TableId(0x6b);
+/// Blueprints by colony, kind and location.
+pub const JOBS_GROUPS: TableId = TableId(0x6c);
+/// The number of stored nonces of each signer.
+pub const JOBS_NONCE_COUNTS: TableId = TableId(0x6d);
 
 const fn table(id: TableId) -> TableSpec {
     TableSpec::compared(id, Jobs::ID).filled_by(KIND_BASE)
@@ -85,4 +97,10 @@ pub(super) const TABLES: &[TableSpec] = &[
     table(JOBS_SPACE),
     table(JOBS_ATTEMPTS),
     table(JOBS_NONCES),
+    table(JOBS_SCHEDULE),
+    table(JOBS_TASKS),
+    table(JOBS_RUNNING),
+    table(JOBS_INPUTS),
+    table(JOBS_GROUPS),
+    table(JOBS_NONCE_COUNTS),
 ];

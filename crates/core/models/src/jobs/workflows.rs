@@ -1,55 +1,37 @@
 //! Workflows: graphs of processes that depend on one another.
 
-use std::collections::BTreeSet;
+use serde::{Deserialize, Serialize};
 
-use quorate_store::Tables;
-
-use super::apply_context::{ActionResult, ApplyContext};
+use super::apply_context::{ActionResult, ApplyContext, STEP_WORK_MAX, StepResult};
 use super::command::{JobSpec, NewChild};
-use super::graph::{GraphBody, ProcessGraph};
+use super::edges::{EDGES_PER_ROW, EdgeKind};
+use super::graph::{GraphBody, ProcessGraph, StartInput};
 use super::ids::ObjectNumber;
 use super::lifecycle::{self, Initiator, ProcessOrigin};
 use super::process::{Process, ProcessState};
-use super::query::{edges, get_graph, get_process};
+use super::query::{get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
-use super::tables::{JOBS_EDGES, JOBS_GRAPHS};
+use super::tables::{JOBS_GRAPHS, JOBS_INPUTS};
+use super::tasks::Task;
 use super::{access, indexes, numbering};
 use crate::mutants::planted;
 
-/// The relationship that an edge represents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub(super) enum EdgeKind {
-    /// From a workflow to one of its processes.
-    Member = 0,
-    Parent = 1,
-    Child = 2,
-}
+/// The maximum number of children that an inserted process can take over from its parent.
+const MOVED_CHILDREN_MAX: usize = 4096;
 
-pub(super) fn edge_prefix(from: ObjectNumber, kind: EdgeKind) -> [u8; 9] {
-    let mut key = [kind as u8; 9];
-    key[..8].copy_from_slice(&from.key());
-    key
-}
-
-fn edge_key(from: ObjectNumber, kind: EdgeKind, index: u32) -> Vec<u8> {
-    [&edge_prefix(from, kind)[..], &index.to_be_bytes()].concat()
-}
-
-/// The cron, input and arguments with which a workflow starts.
+/// The cron and the input with which a workflow starts.
 #[derive(Default)]
-pub(super) struct WorkflowInput<'a> {
+pub(super) struct WorkflowStart {
     pub cron: Option<ObjectNumber>,
-    pub input: &'a str,
-    pub arguments: &'a str,
+    pub input: Option<StartInput>,
 }
 
 pub(super) fn submit_graph(context: &mut ApplyContext<'_>, colony: &Name, jobs: &[JobSpec]) -> ActionResult {
     let (colony, member) = access::check_member(context.tables, colony, context.sender, true)?;
     lifecycle::check_capacity(context, colony.number, jobs.len())?;
     let initiator = Initiator { id: context.sender, name: member.name().clone() };
-    Ok(JobsResult::Stored(start_graph(context, colony.number, jobs, &initiator, &WorkflowInput::default())))
+    Ok(JobsResult::Stored(start_graph(context, colony.number, jobs, &initiator, WorkflowStart::default())))
 }
 
 pub(super) fn start_graph(
@@ -57,23 +39,27 @@ pub(super) fn start_graph(
     colony: ObjectNumber,
     jobs: &[JobSpec],
     initiator: &Initiator,
-    start: &WorkflowInput<'_>,
+    start: WorkflowStart,
 ) -> ObjectNumber {
     let row = ProcessGraph { colony, submitted: context.now(), cron: start.cron, ..ProcessGraph::default() };
     let body = GraphBody { initiator: initiator.id, initiator_name: initiator.name.clone() };
     let graph = add_graph(context, &row, &body);
+    let input = start.input.filter(|input| !matches!(input, StartInput::Outputs(json) if json.is_empty()));
+    if let Some(body) = input.as_ref().map(rows::encode) {
+        context.charge_body(&body);
+        rows::put_with_body(context.tables, JOBS_INPUTS, &graph.key(), &[], &body);
+    }
     let mut numbers = Vec::with_capacity(jobs.len());
     for job in jobs {
-        let is_root = job.parents.is_empty();
         let origin = ProcessOrigin {
             graph: Some(graph),
-            waits_for_parents: !is_root && !planted!(RunBeforeParents),
-            input: if is_root { start.input } else { "" },
-            arguments: if is_root { start.arguments } else { "" },
+            open_parents: if planted!(RunBeforeParents) { 0 } else { distinct_parents(job).len() as u32 },
+            has_start_input: input.is_some() && job.parents.is_empty(),
+            input: "",
         };
         numbers.push(lifecycle::create(context, colony, job, initiator, &origin));
     }
-    connect_all(context.tables, graph, jobs.iter(), &numbers);
+    connect_all(context, graph, jobs.iter(), &numbers);
     graph
 }
 
@@ -92,36 +78,36 @@ pub(super) fn add_graph(
 /// Adds the member and dependency edges of a workflow. `numbers` are the processes created from `jobs`, in
 /// the same order.
 pub(super) fn connect_all<'a>(
-    tables: &mut Tables,
+    context: &mut ApplyContext<'_>,
     graph: ObjectNumber,
     jobs: impl Iterator<Item = &'a JobSpec>,
     numbers: &[ObjectNumber],
 ) {
-    for (index, (job, number)) in jobs.zip(numbers).enumerate() {
-        put_edge(tables, graph, EdgeKind::Member, index as u32, *number);
-        for parent in &job.parents {
-            connect(tables, numbers[*parent as usize], *number);
+    EdgeKind::Member.of(graph).append(context, numbers);
+    let mut children = vec![Vec::new(); numbers.len()];
+    for (job, number) in jobs.zip(numbers) {
+        let mut parents = Vec::new();
+        for parent in distinct_parents(job) {
+            parents.push(numbers[parent as usize]);
+            children[parent as usize].push(*number);
         }
+        EdgeKind::Parent.of(*number).append(context, &parents);
+    }
+    for (number, children) in numbers.iter().zip(children) {
+        EdgeKind::Child.of(*number).append(context, &children);
     }
 }
 
-fn put_edge(tables: &mut Tables, from: ObjectNumber, kind: EdgeKind, index: u32, to: ObjectNumber) {
-    tables.put(JOBS_EDGES, &edge_key(from, kind, index), &to.key(), None);
+/// Returns the indexes of a job's parents in their given order. An imported job may list one many times.
+pub(super) fn distinct_parents(job: &JobSpec) -> Vec<u32> {
+    let mut is_listed = vec![false; job.parents.iter().max().map_or(0, |last| *last as usize + 1)];
+    let is_new = |parent: &u32| !std::mem::replace(&mut is_listed[*parent as usize], true);
+    job.parents.iter().copied().filter(is_new).collect()
 }
 
-fn add_edge(tables: &mut Tables, from: ObjectNumber, kind: EdgeKind, to: ObjectNumber) {
-    let prefix = edge_prefix(from, kind);
-    let mut last = None;
-    tables.scan_reverse(JOBS_EDGES, &prefix, rows::prefix_end(&prefix).as_deref(), &mut |key, _| {
-        last = key[prefix.len()..].try_into().ok().map(u32::from_be_bytes);
-        std::ops::ControlFlow::Break(())
-    });
-    put_edge(tables, from, kind, last.map_or(0, |last| last + 1), to);
-}
-
-fn connect(tables: &mut Tables, parent: ObjectNumber, child: ObjectNumber) {
-    add_edge(tables, parent, EdgeKind::Child, child);
-    add_edge(tables, child, EdgeKind::Parent, parent);
+fn connect(context: &mut ApplyContext<'_>, parent: ObjectNumber, child: ObjectNumber) {
+    EdgeKind::Child.of(parent).append(context, &[child]);
+    EdgeKind::Parent.of(child).append(context, &[parent]);
 }
 
 /// Propagates the closing of a process. On success its children may become ready. On failure of a process
@@ -132,58 +118,67 @@ pub(super) fn advance_graph(
     process: &Process,
     state: ProcessState,
 ) {
-    let children = edges(context.tables, number, EdgeKind::Child);
-    if state == ProcessState::Successful {
-        let mut seen = BTreeSet::new();
-        // An imported workflow may list the same child many times.
-        for child in children.into_iter().filter(|child| seen.insert(*child)) {
-            unblock_if_ready(context, child);
-        }
-    } else if !children.is_empty()
-        && let Some(graph) = process.graph
+    let Some(graph) = process.graph.filter(|_| !EdgeKind::Child.of(number).is_empty(context.tables)) else {
+        return;
+    };
+    let task = match state {
+        ProcessState::Successful => Task::UnblockChildren { parent: number, next: 0 },
+        _ => Task::EndMembers(Cascade { graph, state, next: 0 }),
+    };
+    task.start(context, process.colony);
+}
+
+pub(super) fn unblock_children(
+    context: &mut ApplyContext<'_>,
+    parent: ObjectNumber,
+    next: &mut u64,
+) -> StepResult {
+    EdgeKind::Child.of(parent).visit(context, next, |context, child| {
+        change_open_parents(context, child, |count| count.saturating_sub(1));
+    })
+}
+
+fn change_open_parents(context: &mut ApplyContext<'_>, number: ObjectNumber, change: fn(u32) -> u32) {
+    if let Some(before) = get_process(context.tables, number) {
+        let after = Process { open_parents: change(before.open_parents), ..before.clone() };
+        indexes::update_process(context, number, Some(&before), Some(&after));
+    }
+}
+
+/// The cancellation of a workflow's open processes, or the failure of its waiting ones.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Cascade {
+    graph: ObjectNumber,
+    /// The state in which the processes end.
+    state: ProcessState,
+    /// The index of the next member.
+    next: u64,
+}
+
+impl Cascade {
+    pub fn run(&mut self, context: &mut ApplyContext<'_>) -> StepResult {
+        let final_state = self.state;
+        let ends = |state: ProcessState| match final_state {
+            ProcessState::Cancelled => !state.is_closed(),
+            _ => state == ProcessState::Waiting,
+        };
         // An expiring lease fails many processes at once. Without this check, each would scan the whole
         // workflow.
-        && get_graph(context.tables, graph).is_some_and(|graph| graph.counts[ProcessState::Waiting as usize] > 0)
-    {
-        end_members(context, graph, ProcessState::Failed, |process| process.state == ProcessState::Waiting);
-    }
-}
-
-/// Makes a process ready if all of its parents have succeeded.
-fn unblock_if_ready(context: &mut ApplyContext<'_>, number: ObjectNumber) {
-    let succeeded = |parent: &ObjectNumber| {
-        get_process(context.tables, *parent).is_some_and(|parent| parent.state == ProcessState::Successful)
-    };
-    if !edges(context.tables, number, EdgeKind::Parent).iter().all(succeeded) {
-        return;
-    }
-    if let Some(before) = get_process(context.tables, number).filter(|process| process.waits_for_parents) {
-        indexes::update_process(
-            context,
-            number,
-            Some(&before),
-            Some(&Process { waits_for_parents: false, ..before.clone() }),
-        );
-    }
-}
-
-fn end_members(
-    context: &mut ApplyContext<'_>,
-    graph: ObjectNumber,
-    state: ProcessState,
-    filter: impl Fn(&Process) -> bool,
-) {
-    for number in edges(context.tables, graph, EdgeKind::Member) {
-        if let Some(before) = get_process(context.tables, number).filter(&filter) {
-            lifecycle::set_final_state(context, number, &before, state);
+        let counts = get_graph(context.tables, self.graph).unwrap_or_default().counts;
+        if !ProcessState::ALL.into_iter().any(|state| ends(state) && counts[state as usize] > 0) {
+            return Ok(());
         }
+        EdgeKind::Member.of(self.graph).visit(context, &mut self.next, |context, number| {
+            if let Some(before) = get_process(context.tables, number).filter(|process| ends(process.state)) {
+                lifecycle::set_final_state(context, number, &before, final_state);
+            }
+        })
     }
 }
 
 pub(super) fn cancel_graph(context: &mut ApplyContext<'_>, graph: ObjectNumber) -> ActionResult {
-    let row = get_graph(context.tables, graph).ok_or(JobsRejection::NoGraph)?;
-    context.member_of(row.colony)?;
-    end_members(context, graph, ProcessState::Cancelled, |process| !process.state.is_closed());
+    let colony = context.authorized_graph(graph)?.colony;
+    Task::EndMembers(Cascade { graph, state: ProcessState::Cancelled, next: 0 }).start(context, colony);
     Ok(JobsResult::Done)
 }
 
@@ -197,26 +192,39 @@ pub(super) fn add_child(context: &mut ApplyContext<'_>, child: &NewChild) -> Act
     }
     let member = context.member_of(parent.colony)?;
     lifecycle::check_capacity(context, parent.colony, 1)?;
+    let moved = if child.insert { movable_children(context, child.parent)? } else { Vec::new() };
     let initiator = Initiator { id: context.sender, name: member.name().clone() };
-    let origin = ProcessOrigin { graph: Some(graph), waits_for_parents: true, ..ProcessOrigin::default() };
+    let origin = ProcessOrigin { graph: Some(graph), open_parents: 1, ..ProcessOrigin::default() };
     let number = lifecycle::create(context, parent.colony, &child.job, &initiator, &origin);
-    add_edge(context.tables, graph, EdgeKind::Member, number);
+    EdgeKind::Member.of(graph).append(context, &[number]);
     if child.insert {
-        for (index, other) in edges(context.tables, child.parent, EdgeKind::Child).into_iter().enumerate() {
-            context.tables.remove(JOBS_EDGES, &edge_key(child.parent, EdgeKind::Child, index as u32));
-            replace_parent(context.tables, other, child.parent, number);
-            add_edge(context.tables, number, EdgeKind::Child, other);
+        EdgeKind::Child.of(child.parent).clear(context.tables);
+        EdgeKind::Child.of(number).append(context, &moved);
+        for other in moved {
+            EdgeKind::Parent.of(other).replace(context.tables, child.parent, number);
         }
     } else if let Some(before) = child.before {
-        connect(context.tables, number, before);
+        connect(context, number, before);
+        change_open_parents(context, before, |count| count.saturating_add(1));
     }
-    connect(context.tables, child.parent, number);
+    connect(context, child.parent, number);
     Ok(JobsResult::Stored(number))
 }
 
-fn replace_parent(tables: &mut Tables, process: ObjectNumber, before: ObjectNumber, after: ObjectNumber) {
-    let index = edges(tables, process, EdgeKind::Parent).iter().position(|parent| *parent == before);
-    if let Some(index) = index {
-        put_edge(tables, process, EdgeKind::Parent, index as u32, after);
+/// Returns the children of a process, if one command can give them another parent.
+fn movable_children(
+    context: &ApplyContext<'_>,
+    parent: ObjectNumber,
+) -> Result<Vec<ObjectNumber>, JobsRejection> {
+    let children = EdgeKind::Child.of(parent).read(context.tables, MOVED_CHILDREN_MAX + 1);
+    if children.len() > MOVED_CHILDREN_MAX {
+        return Err(JobsRejection::TooLarge { what: "children", max: MOVED_CHILDREN_MAX as u64 });
     }
+    let rows: usize =
+        children.iter().map(|child| EdgeKind::Parent.of(*child).row_count(context.tables)).sum();
+    if rows as u64 > STEP_WORK_MAX {
+        let max = (STEP_WORK_MAX - MOVED_CHILDREN_MAX as u64) * EDGES_PER_ROW as u64;
+        return Err(JobsRejection::TooLarge { what: "dependencies", max });
+    }
+    Ok(children)
 }

@@ -150,6 +150,11 @@ impl JobsOracle {
                 self.colony = Some(*id);
                 Ok(JobsResult::Stored(self.next_number()))
             }
+            JobsAction::RemoveColony { .. } => {
+                self.colony.take().ok_or(JobsRejection::NotFound(ObjectKind::Colony))?;
+                (self.executors, self.processes, self.crons) = Default::default();
+                Ok(JobsResult::Done)
+            }
             JobsAction::AddExecutor { executor, .. } => {
                 self.require_owner(*caller)?;
                 if self.executors.contains_key(&executor.name) {

@@ -13,6 +13,7 @@ mod durability;
 mod elections;
 mod feature_versions;
 mod force_new_cluster;
+mod jobs;
 mod joins;
 mod large_work;
 mod leases;
@@ -135,6 +136,7 @@ pub const ALL: &[&[Scenario]] = &[
     budget::ALL,
     large_work::ALL,
     leases::ALL,
+    jobs::ALL,
     auth::ALL,
     feature_versions::ALL,
     elections::ALL,

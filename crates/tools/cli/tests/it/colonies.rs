@@ -166,6 +166,13 @@ impl DevColony {
         (status, decode_payload(&response))
     }
 
+    /// Sends a message that must succeed, and returns the parsed response.
+    fn call_json(&self, message: &Value) -> Value {
+        let (status, text) = self.call(message);
+        assert_eq!(status, 200, "{text}");
+        serde_json::from_str(&text).expect("the response is valid JSON")
+    }
+
     fn run(&self, line: &str, extra: &[(&str, &str)]) -> Output {
         let variables = self.variables.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let words: Vec<&str> = std::iter::once("colonies").chain(line.split(' ')).collect();
@@ -261,7 +268,7 @@ fn requests_that_would_amplify_memory_are_rejected() {
     let colony = colony_env.variable("COLONIES_COLONY_NAME");
     let roots: Vec<Value> = (0..1000).map(|node| json!({ "nodename": node.to_string() })).collect();
     let workflow = json!({ "functionspecs": roots }).to_string();
-    let generator = json!({ "colonyname": colony, "name": "g", "trigger": 5, "workflowspec": workflow });
+    let generator = json!({ "colonyname": colony, "name": "g", "trigger": 1000, "workflowspec": workflow });
     let (_, added) = colony_env.call(&json!({ "msgtype": "addgeneratormsg", "generator": generator }));
     let id = serde_json::from_str::<Value>(&added).expect("the text is valid JSON")["generatorid"].take();
     let pack = |bytes| {
@@ -270,11 +277,55 @@ fn requests_that_would_amplify_memory_are_rejected() {
     };
     assert_eq!(pack(10_000).0, 200);
     let (status, reason) = pack(20_000);
-    assert!(status == 400 && reason.contains("to 1000 processes"), "{status} {reason}");
+    assert!(status == 400 && reason.contains("passes 1000 arguments"), "{status} {reason}");
 
     let (status, reason) =
         colony_env.call(&json!({ "msgtype": "getcoloniesmsg", "ballast": vec![json!({ "": 0 }); 250_000] }));
     assert!(status == 503 && reason.contains("memory budget for request bodies"), "{status} {reason}");
+}
+
+#[test]
+fn large_removal_is_complete_when_it_is_acknowledged() {
+    let (_guard, dir) = scratch();
+    let colony_env = DevColony::start(&dir);
+    let colony = colony_env.variable("COLONIES_COLONY_NAME");
+    // Each executor name adds rows, so one command cannot remove the whole workflow.
+    let names: Vec<String> = (0..10).map(|index| index.to_string()).collect();
+    let function =
+        |node: u32| json!({ "nodename": node.to_string(), "conditions": { "executornames": names } });
+    let spec = json!({ "colonyname": colony, "functionspecs": (0..1000).map(function).collect::<Vec<_>>() });
+    let graph = colony_env.call_json(&json!({ "msgtype": "submitworkflowspecmsg", "spec": spec }));
+    let waiting = || {
+        colony_env.call_json(&json!({ "msgtype": "getcolonystatsmsg", "colonyname": colony }))["waitingprocesses"].take()
+    };
+    assert_eq!(waiting(), 1000);
+    colony_env
+        .call_json(&json!({ "msgtype": "removeprocessgraphmsg", "processgraphid": graph["processgraphid"] }));
+    assert_eq!(waiting(), 0);
+}
+
+#[test]
+fn process_whose_inputs_exceed_the_response_budget_fails_and_stays_readable() {
+    let (_guard, dir) = scratch();
+    let colony_env = DevColony::start(&dir);
+    let colony = colony_env.variable("COLONIES_COLONY_NAME");
+    let function = |node: &str, parents: &[String]| json!({ "nodename": node, "conditions": { "executortype": "cli", "dependencies": parents } });
+    let parents: Vec<String> = (0..90).map(|index| index.to_string()).collect();
+    let functions: Vec<Value> =
+        parents.iter().map(|node| function(node, &[])).chain([function("last", &parents)]).collect();
+    let spec = json!({ "colonyname": colony, "functionspecs": functions });
+    let graph = colony_env.call_json(&json!({ "msgtype": "submitworkflowspecmsg", "spec": spec }));
+    let assign = json!({ "msgtype": "assignprocessmsg", "colonyname": colony, "timeout": -1 });
+    for _ in &parents {
+        let id = colony_env.call_json(&assign)["processid"].take();
+        colony_env.call_json(
+            &json!({ "msgtype": "closesuccessfulmsg", "processid": id, "out": ["x".repeat(1_000_000)] }),
+        );
+    }
+    assert_eq!(colony_env.call(&assign).0, 404);
+    let last =
+        colony_env.call_json(&json!({ "msgtype": "getprocessmsg", "processid": graph["processids"][90] }));
+    assert!(last["state"] == 3 && last["errors"].to_string().contains("cannot be assigned"), "{last}");
 }
 
 /// A minimal WebSocket client.

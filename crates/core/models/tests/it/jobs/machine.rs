@@ -26,6 +26,8 @@ pub struct JobsMachine {
     pub jobs: Jobs,
     pub log_index: u64,
     pub seconds: u64,
+    /// Time that has passed in addition to `seconds`.
+    millis: u64,
     /// The leader's timer, which proposes commands when they are due.
     timer: JobsTimer,
     feed: jobs::Feed,
@@ -56,7 +58,8 @@ impl JobsMachine {
         let store = Store::create(disk, config, IDENTITY, 0).expect("the store can be created");
         let jobs = Jobs::open(&store.read());
         let feed = Jobs::new_feed(1 << 20);
-        let mut machine = Self { store, jobs, log_index: 0, seconds: 0, timer: JobsTimer::default(), feed };
+        let mut machine =
+            Self { store, jobs, log_index: 0, seconds: 0, millis: 0, timer: JobsTimer::default(), feed };
         machine.apply_ok(SERVER, JobsAction::Bootstrap { salt: Salt([9; 16]) });
         machine.apply_stored(SERVER, JobsAction::AddColony { name: name(COLONY), id: OWNER });
         let user = jobs::User { name: name("u"), id: USER, ..jobs::User::default() };
@@ -88,8 +91,12 @@ impl JobsMachine {
         EntryTimestamps {
             index: LogIndex(self.log_index),
             term: Term(1),
-            cluster_time: ClusterTime(self.seconds * 1_000_000_000 + self.log_index),
-            wall_time: WallTime((1_700_000_000 + self.seconds) * 1_000_000_000 + self.log_index),
+            cluster_time: ClusterTime(
+                self.seconds * 1_000_000_000 + self.millis * 1_000_000 + self.log_index,
+            ),
+            wall_time: WallTime(
+                (1_700_000_000 + self.seconds) * 1_000_000_000 + self.millis * 1_000_000 + self.log_index,
+            ),
         }
     }
 
@@ -152,15 +159,47 @@ impl JobsMachine {
     pub fn advance_secs(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.seconds += 1;
-            let timestamps = self.timestamps();
-            let now = Monotonic(timestamps.cluster_time.0);
-            while let Some(command) =
-                self.timer.next_due_command(&self.jobs, Term(1), now, timestamps.wall_time)
-            {
-                let command = jobs::decode(&command).expect("the leader's command decodes");
-                self.apply(command.sender, command.action);
-            }
+            self.run_timer();
         }
+    }
+
+    /// Advances time like [`Self::advance_secs`], but in steps that are shorter than the timer's pauses.
+    pub fn advance_millis(&mut self, millis: u64) {
+        for _ in 0..millis {
+            self.millis += 1;
+            self.run_timer();
+        }
+    }
+
+    fn run_timer(&mut self) {
+        let timestamps = self.timestamps();
+        let now = Monotonic(timestamps.cluster_time.0);
+        while let Some(command) = self.timer.next_due_command(&self.jobs, Term(1), now, timestamps.wall_time)
+        {
+            let command = jobs::decode(&command).expect("the leader's command decodes");
+            self.apply(command.sender, command.action);
+        }
+    }
+
+    /// Lets time pass until the leader has finished all stored tasks.
+    pub fn finish_tasks(&mut self) {
+        let deadline = self.seconds + 1000;
+        while self.has_tasks() {
+            assert!(self.seconds < deadline, "the tasks must finish");
+            self.advance_secs(1);
+        }
+    }
+
+    pub fn has_tasks(&self) -> bool {
+        self.store.read().len(jobs::tables::JOBS_TASKS) > 0
+    }
+
+    /// Discards everything that is not in the tables, as a restart or a change of leader does.
+    pub fn restart(&mut self) {
+        self.jobs = Jobs::open(&self.store.read());
+        self.timer = JobsTimer::default();
+        let time = self.timestamps().cluster_time;
+        self.timer.on_log_applied(&self.store, time, Monotonic(time.0));
     }
 
     /// Requests work for an executor, with a new attempt each time.

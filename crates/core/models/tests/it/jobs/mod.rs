@@ -6,4 +6,5 @@ mod maintenance;
 mod processes;
 mod random;
 mod recurring;
+mod tasks;
 mod workflows;

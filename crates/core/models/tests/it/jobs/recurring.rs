@@ -1,8 +1,9 @@
 //! Tests of crons and generators.
 
 use quorate_models::jobs::{
-    Command, JobsAction, ListFilter, NewCron, NewGenerator, ObjectNumber, ProcessBody, ProcessState,
-    Schedule, WorkflowTemplate, find, members_of_graph, process_and_body, visit_graphs,
+    Command, JobsAction, ListFilter, NewCron, NewGenerator, ObjectNumber, ProcessState,
+    START_INPUT_BYTES_MAX, ScanCursor, Schedule, StartInput, WorkflowTemplate, find, members_of_graph,
+    start_input, visit_graphs,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, USER, job, name};
@@ -25,7 +26,7 @@ fn graphs(machine: &JobsMachine) -> Vec<ObjectNumber> {
         .number;
     let mut all = Vec::new();
     for state in ProcessState::ALL {
-        visit_graphs(&tables, &ListFilter::all(colony, state), |graph| {
+        visit_graphs(&tables, &ListFilter::all(colony, state), &mut ScanCursor::default(), |graph| {
             all.push(graph);
             std::ops::ControlFlow::Continue(())
         });
@@ -34,9 +35,10 @@ fn graphs(machine: &JobsMachine) -> Vec<ObjectNumber> {
     all
 }
 
-fn process_body(machine: &JobsMachine, process: ObjectNumber) -> ProcessBody {
-    let location = process_and_body(&machine.store.read(), process).expect("the process exists").1;
-    ProcessBody::decode(&machine.store.load(location).expect("the body is readable"))
+fn input_of(machine: &JobsMachine, process: ObjectNumber) -> StartInput {
+    let process = machine.process(process);
+    let location = start_input(&machine.store.read(), &process).expect("the process has an input");
+    StartInput::decode(&machine.store.load(location).expect("the body is readable"))
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn cron_waits_for_previous_workflow_and_passes_its_output() {
     let graphs = graphs(&machine);
     assert_eq!(graphs.len(), 2);
     let second = members_of_graph(&machine.store.read(), graphs[1])[0];
-    assert_eq!(process_body(&machine, second).input, "[\"x\",2]");
+    assert_eq!(input_of(&machine, second), StartInput::Outputs("[\"x\",2]".to_owned()));
     // A cancelled workflow does not block the cron forever.
     machine.apply_ok(USER, JobsAction::CancelGraph { graph: graphs[1] });
     machine.advance_secs(11);
@@ -79,20 +81,23 @@ fn cron_waits_for_previous_workflow_and_passes_its_output() {
 }
 
 #[test]
-fn cron_input_is_limited_across_all_roots() {
+fn cron_input_is_stored_once_for_all_roots() {
     let mut machine = JobsMachine::new(1);
     let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
     machine.apply_stored(USER, JobsAction::AddCron(NewCron { workflow, ..cron(10, false) }));
     machine.advance_secs(11);
-    for output in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(1 << 20))] {
-        let process = machine.assign(0).expect("a process is waiting");
-        machine.succeed(0, process, &output);
-    }
+    let output = format!("[\"{}\"]", "x".repeat(1 << 20));
+    let process = machine.assign(0).expect("a process is waiting");
+    machine.succeed(0, process, &output);
     machine.checkpoint();
+    let bytes = machine.live_bytes();
     machine.advance_secs(10);
+    assert!(machine.live_bytes() - bytes < 2 << 20);
     let graph = graphs(&machine)[1];
-    let next = members_of_graph(&machine.store.read(), graph)[0];
-    assert_eq!(process_body(&machine, next).input, "[1]");
+    let roots = members_of_graph(&machine.store.read(), graph);
+    for root in [roots[0], roots[999]] {
+        assert!(input_of(&machine, root) == StartInput::Outputs(output.clone()));
+    }
 }
 
 #[test]
@@ -106,11 +111,11 @@ fn generator_starts_with_the_packed_arguments() {
         machine.checkpoint();
     }
     let first = machine.assign(0).expect("three arguments trigger the generator");
-    assert_eq!(process_body(&machine, first).arguments, "[\"a\",\"b\",\"c\"]");
+    assert_eq!(input_of(&machine, first), StartInput::Arguments("[\"a\",\"b\",\"c\"]".to_owned()));
     assert_eq!(machine.assign(0), None);
     machine.advance_secs(11);
     let second = machine.assign(0).expect("the timeout triggers the generator");
-    assert_eq!(process_body(&machine, second).arguments, "[\"d\"]");
+    assert_eq!(input_of(&machine, second), StartInput::Arguments("[\"d\"]".to_owned()));
     machine.advance_secs(30);
     assert_eq!(machine.assign(0), None);
     machine.apply_ok(
@@ -120,17 +125,17 @@ fn generator_starts_with_the_packed_arguments() {
 }
 
 #[test]
-fn output_too_large_to_copy_to_every_root_is_omitted() {
+fn output_that_exceeds_the_input_limit_is_omitted() {
     let mut machine = JobsMachine::new(1);
     let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
     let cron = machine.apply_stored(USER, JobsAction::AddCron(NewCron { workflow, ..cron(10, false) }));
     machine.apply_stored(USER, JobsAction::RunCron { cron });
-    for output in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(140_000))] {
+    for output in ["[1]".to_owned(), format!("[\"{}\"]", "x".repeat(START_INPUT_BYTES_MAX))] {
         let process = machine.assign(0).expect("a process is waiting");
         machine.succeed(0, process, &output);
     }
     machine.apply_stored(USER, JobsAction::RunCron { cron });
     let graph = graphs(&machine)[1];
     let first = members_of_graph(&machine.store.read(), graph)[0];
-    assert!(process_body(&machine, first).input == "[1]");
+    assert!(input_of(&machine, first) == StartInput::Outputs("[1]".to_owned()));
 }

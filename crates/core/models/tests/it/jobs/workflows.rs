@@ -86,6 +86,22 @@ fn children_are_added_while_a_workflow_runs() {
 }
 
 #[test]
+fn ready_process_waits_for_a_child_that_is_added_before_it() {
+    let mut machine = JobsMachine::new(1);
+    let graph = machine
+        .apply_stored(USER, JobsAction::SubmitGraph { colony: name(COLONY), jobs: vec![after(&[]); 2] });
+    let [first, second] = members_of_graph(&machine.store.read(), graph)[..] else { panic!("two processes") };
+    assert_eq!(machine.assign(0), Some(first));
+    let child = NewChild { graph, parent: first, before: Some(second), insert: false, job: job("worker") };
+    let between = machine.apply_stored(executor(0), JobsAction::AddChild(child));
+    for (done, next) in [(first, between), (between, second)] {
+        assert_eq!(machine.assign(0), None);
+        machine.succeed(0, done, "");
+        assert_eq!(machine.assign(0), Some(next));
+    }
+}
+
+#[test]
 fn workflow_is_cancelled_and_removed_as_a_unit() {
     let mut machine = JobsMachine::new(1);
     let rows = machine.rows();
@@ -116,7 +132,7 @@ fn workflow_is_cancelled_and_removed_as_a_unit() {
 }
 
 #[test]
-fn removal_over_several_slices_leaves_no_rows() {
+fn removal_over_several_steps_leaves_no_rows() {
     let mut machine = JobsMachine::new(1);
     let rows = machine.rows();
     // The process that fails is the first member, so it is removed first.
@@ -132,10 +148,12 @@ fn removal_over_several_slices_leaves_no_rows() {
         OWNER,
         JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: Some(ProcessState::Failed) }),
     );
+    machine.finish_tasks();
     assert_eq!(machine.rows(), rows);
 
     let executors = (0..=SLICE_RECORDS_MAX).map(|item| name(&format!("{item:04}"))).collect();
     let process = machine.submit(JobSpec { executors, ..job("worker") });
     machine.apply_ok(USER, JobsAction::RemoveProcesses(Selection::One(process)));
+    machine.finish_tasks();
     assert_eq!(machine.rows(), rows);
 }
