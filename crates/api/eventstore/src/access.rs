@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
 use quorate_models::accounts::{self, AuthCheck};
-use quorate_models::streams::{Command, StreamsResult, stream};
+use quorate_models::streams::{Command, StreamsResult};
 use quorate_models::{AuthRevision, Authorization};
 use quorate_net::fairness::{self, ClientId};
 use quorate_net::json;
@@ -321,8 +321,7 @@ impl EventStoreState {
 
     /// Returns the ACLs in the last event of a stream.
     async fn stream_acls(&self, name: &str) -> Result<Arc<StreamAcls>, EventStoreError> {
-        let Some(row) = stream(&self.handle.store().read(), name.as_bytes()).filter(|row| row.count > 0)
-        else {
+        let Some(row) = self.stream_row(name).await?.filter(|row| row.count > 0) else {
             return Ok(Arc::default());
         };
         let cache = || self.acls.0.lock().unwrap_or_else(PoisonError::into_inner);

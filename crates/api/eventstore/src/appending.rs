@@ -157,12 +157,18 @@ impl AppendBatch {
 impl CallContext {
     /// Adjusts a metadata write to a soft-deleted stream, so that it restores the stream but not its old
     /// events.
-    pub(super) fn keep_deleted_events_truncated(&self, write: &mut StreamWrite) {
-        if let Some(LimitsUpdate { stream: target, limits }) = &mut write.metadata_for
-            && let Some(row) = stream(&self.handle.store().read(), target).filter(StreamRow::is_deleted)
+    pub(super) async fn keep_deleted_events_truncated(
+        &self,
+        write: &mut StreamWrite,
+    ) -> Result<(), EventStoreError> {
+        let Some(LimitsUpdate { stream: target, limits }) = &mut write.metadata_for else { return Ok(()) };
+        let target: &[u8] = target;
+        if let Some(row) =
+            self.query_tables(|tables| stream(tables, target)).await?.filter(StreamRow::is_deleted)
         {
             limits.truncate_before = limits.truncate_before.max(row.count);
         }
+        Ok(())
     }
 
     /// Returns the permissions that the caller needs for an append.
@@ -198,7 +204,9 @@ impl CallContext {
         let requirements = self.append_requirements(&writes, &checks);
         if writes.iter().any(|write| write.metadata_for.is_some()) {
             self.read_index().await?;
-            writes.iter_mut().for_each(|write| self.keep_deleted_events_truncated(write));
+            for write in &mut writes {
+                self.keep_deleted_events_truncated(write).await?;
+            }
         }
         // For each soft-deleted stream, the metadata write that must come first and the revision that it
         // assumes.

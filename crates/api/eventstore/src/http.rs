@@ -84,6 +84,7 @@ impl EventStoreState {
             return unauthorized();
         }
         let first = request.uri().path().split('/').nth(1).unwrap_or_default().to_owned();
+        let (shared, is_read) = (Arc::clone(&call.shared), request.method().is_safe());
         let response = match (first.as_str(), request.method()) {
             ("streams", _) => Ok(call.handle_atom_request(request).await),
             ("users", _) => call.users_page(request).await,
@@ -100,6 +101,8 @@ impl EventStoreState {
                 "Pages: /admin, /gossip, /health/live, /info, /metrics, /ping, /projections, /stats, /streams/NAME, /subscriptions, /users\n",
             )),
         };
+        let response =
+            if is_read { response.and_then(|page| shared.responses.count_response(page)) } else { response };
         response.unwrap_or_else(|error| error_page(&error))
     }
 

@@ -8,7 +8,7 @@ use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq, Progress
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_models::streams::{
     AppendPart, AppendRejection, Command, ImportedEvent, LimitsUpdate, StreamsImport, TOMBSTONE,
-    import_progress, stream,
+    import_progress,
 };
 use quorate_net::grpc::{self, Code, Status};
 
@@ -84,9 +84,9 @@ impl CallContext {
     pub(super) async fn import_progress(&self) -> Result<Bytes, EventStoreError> {
         self.authorize(&IMPORT_REQUIREMENTS).await?;
         self.read_index().await?;
-        let tables = self.handle.store().read();
-        let progress = import_progress(&tables);
-        if progress.number == 0 && stream(&tables, b"$streams").is_some() {
+        let has_streams = self.stream_row("$streams").await?.is_some();
+        let progress = import_progress(&self.handle.store().read());
+        if progress.number == 0 && has_streams {
             let message = "the cluster already has streams; events can be imported only into a new cluster";
             return Err(Status::new(Code::FailedPrecondition, message).into());
         }

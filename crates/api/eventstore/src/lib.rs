@@ -28,6 +28,7 @@ mod filter;
 mod http;
 mod importing;
 mod leadership;
+mod loading;
 mod metadata;
 mod metrics;
 mod nodes;
@@ -37,6 +38,7 @@ mod proposing;
 mod reading;
 mod record;
 mod render;
+mod response_budget;
 pub mod server;
 mod sessions;
 #[cfg(feature = "settings")]
@@ -63,12 +65,12 @@ use quorate_net::listener::{
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::RequestError;
-use quorate_store::{BodyError, MissingLeaf, Tables};
 use tokio::sync::Notify;
 
 use self::access::{AclCache, Caller, Credentials};
 use self::error::{EventStoreError, UNIMPLEMENTED};
 use self::operations::OperationsState;
+use self::response_budget::ResponseBudget;
 
 pub use self::importing::is_importable;
 pub use self::leadership::priority_url;
@@ -151,6 +153,7 @@ pub struct EventStore {
 struct EventStoreState {
     handle: MemberHandle,
     config: Config,
+    responses: ResponseBudget,
     renewal: subscriptions::SessionRenewal,
     http_consumers: subscriptions::HttpConsumers,
     rates: subscriptions::SettlementRates,
@@ -188,6 +191,7 @@ impl EventStore {
         config.event_bytes_max = config.event_bytes_max.min(config.append_bytes_max);
         let shared = EventStoreState {
             handle,
+            responses: ResponseBudget::new(config.event_bytes_max),
             config,
             renewal: subscriptions::SessionRenewal::default(),
             http_consumers: subscriptions::HttpConsumers::default(),
@@ -308,27 +312,6 @@ impl EventStoreState {
             // A read has no uncertain outcome, so the client can safely retry on another node.
             Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(error::NOT_READY.into()),
             Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Runs a query against the tables, loading missing leaves and retrying until it succeeds.
-    async fn query_tables<T>(
-        &self,
-        query: impl Fn(&Tables) -> Result<T, MissingLeaf>,
-    ) -> Result<T, EventStoreError> {
-        loop {
-            let attempt = query(&self.handle.store().read());
-            let MissingLeaf(location) = match attempt {
-                Ok(value) => return Ok(value),
-                Err(missing) => missing,
-            };
-            match self.handle.blocking(move |store| store.load(location)).await {
-                // If the leaf has been rewritten in the meantime, the retry requests its new location.
-                Some(Ok(_) | Err(BodyError::SegmentDeleted { .. })) => {}
-                // The local copy is unreadable, so fetch it from the other members.
-                Some(Err(_)) => drop(self.handle.load(location).await?),
-                None => return Err(error::STOPPED.into()),
-            }
         }
     }
 }

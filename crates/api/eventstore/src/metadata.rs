@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_models::streams::{
-    DELETED, ExpectedState, LimitsUpdate, NewEvent, StreamLimits, StreamRow, StreamWrite, read_stream, stream,
+    DELETED, ExpectedState, LimitsUpdate, NewEvent, StreamLimits, StreamRow, StreamWrite,
 };
 use quorate_net::json;
 use serde_json::value::to_raw_value;
@@ -39,7 +39,7 @@ impl EventStoreState {
     ) -> Result<Option<EventContent>, EventStoreError> {
         let Some(last) = row.count.checked_sub(1) else { return Ok(None) };
         let _pin = self.handle.store().pin();
-        let events = self.query_tables(|tables| read_stream(tables, row, last, 1, false)).await?;
+        let events = self.read_events(row, last, 1, false).await?;
         match events.first() {
             Some(events) => Ok(Some(self.content(events).await?.1)),
             None => Ok(None),
@@ -54,7 +54,7 @@ impl EventStoreState {
         truncate_before: u64,
     ) -> Result<StreamWrite, EventStoreError> {
         let meta_name = format!("$${name}");
-        let metadata_row: Option<StreamRow> = stream(&self.handle.store().read(), meta_name.as_bytes());
+        let metadata_row = self.stream_row(&meta_name).await?;
         let last = metadata_row.as_ref().and_then(|metadata_row| metadata_row.count.checked_sub(1));
         let content = match &metadata_row {
             Some(metadata_row) => self.last_content(metadata_row).await?,

@@ -48,7 +48,7 @@ impl CallContext {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         let registry = quorate_admin::overview::summary_metrics(&self.handle);
         ProcessMetrics::new(&registry).refresh();
-        let subscriptions = metrics(&self.handle.store().read());
+        let subscriptions = metrics(self).await?;
         for (index, (name, help)) in SUBSCRIPTION_METRICS.into_iter().enumerate() {
             let gauges = add(&registry, IntGaugeVec::new(Opts::new(name, help), &["stream", "group"]));
             for (subscription, values) in &subscriptions {

@@ -33,6 +33,9 @@ impl EventStoreState {
         authorization: &Authorization,
         command: &Command,
     ) -> Result<StreamsResult, EventStoreError> {
+        if let Command::Append(append) = command {
+            self.prefetch_streams(append).await?;
+        }
         let reply = match command {
             // Boxed, so that it does not enlarge the future of small commands.
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {

@@ -1,13 +1,14 @@
 //! Reads a number of events from one stream or from `$all`.
 
 use ::http::Response;
+use futures_util::StreamExt as _;
 use quorate_eventstore_wire::eventstore::StreamIdentifier;
 use quorate_eventstore_wire::eventstore::streams::read_req::options::{
     AllOptions, CountOption, FilterOption, ReadDirection, StreamOption, all_options, stream_options,
     uuid_option,
 };
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
-use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all, read_stream, stream};
+use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all};
 use quorate_net::fairness;
 use quorate_net::grpc;
 use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
@@ -16,6 +17,7 @@ use super::access::{Requirement, StreamPermission};
 use super::appending::stream_name_of;
 use super::error::EventStoreError;
 use super::filter::EventFilter;
+use super::loading::LoadedEvent;
 use super::metadata::metadata_target;
 use super::render::EventFormat;
 use super::{CallContext, RequestMessages, read_unary};
@@ -159,7 +161,7 @@ impl CallContext {
             self.read_index().await?;
             self.authorize(&read.requirements()).await?;
             match &read.source {
-                ReadSource::Stream(name) => self.readable_stream(name).map(drop),
+                ReadSource::Stream(name) => self.readable_stream(name).await.map(drop),
                 ReadSource::All(_) => Ok(()),
             }
         };
@@ -202,10 +204,12 @@ impl CallContext {
 
     /// Returns the stream's row, or `None` if it does not exist or is soft-deleted. Fails if it is
     /// permanently deleted.
-    pub(super) fn readable_stream(&self, name: &str) -> Result<Option<StreamRow>, EventStoreError> {
-        let row = stream(&self.handle.store().read(), name.as_bytes());
-        let target =
-            metadata_target(name).and_then(|target| stream(&self.handle.store().read(), target.as_bytes()));
+    pub(super) async fn readable_stream(&self, name: &str) -> Result<Option<StreamRow>, EventStoreError> {
+        let row = self.stream_row(name).await?;
+        let target = match metadata_target(name) {
+            Some(target) => self.stream_row(target).await?,
+            None => None,
+        };
         if target.is_some_and(|target| target.is_tombstoned) {
             return Err(EventStoreError::deleted(name));
         }
@@ -222,7 +226,7 @@ impl CallContext {
         count: u64,
         outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
-        let Some(row) = self.readable_stream(name)? else {
+        let Some(row) = self.readable_stream(name).await? else {
             let stream_identifier = Some(StreamIdentifier { stream_name: name.to_owned().into() });
             let missing = read_resp::StreamNotFound { stream_identifier };
             outgoing.push(read_response(read_resp::Content::StreamNotFound(missing)));
@@ -239,14 +243,13 @@ impl CallContext {
             next = if read.backwards { revision.checked_sub(page) } else { Some(revision + page) };
             apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
-            let stored =
-                self.query_tables(|tables| read_stream(tables, &row, revision, page, read.backwards)).await?;
-            for stored in &stored {
-                if is_too_old(&row, stored.row.created) {
-                    continue;
-                }
-                let event = self.render_event(stored, virtual_stream, read.format).await?;
-                outgoing.push(read_response(read_resp::Content::Event(event)));
+            let mut stored = self.read_events(&row, revision, page, read.backwards).await?;
+            stored.retain(|stored| !is_too_old(&row, stored.row.created));
+            let mut events = self.load_events(&stored);
+            while let Some(loaded) = events.next().await {
+                let LoadedEvent { stored, stream, content } = loaded?;
+                let event = self.render_content(stored, stream, content, virtual_stream, read.format).await?;
+                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
                 (remaining, sent) = (remaining - 1, sent + 1);
                 if is_full(outgoing) {
                     next = if read.backwards {
@@ -317,7 +320,7 @@ impl CallContext {
                     continue;
                 }
                 let event = self.render_content(&stored, stream_name, content, None, read.format).await?;
-                outgoing.push(read_response(read_resp::Content::Event(event)));
+                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
                 remaining -= 1;
                 if remaining == 0 || is_full(outgoing) {
                     next = stored.position + u64::from(!read.backwards);

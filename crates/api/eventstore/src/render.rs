@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::StreamIdentifier;
 use quorate_eventstore_wire::eventstore::streams::read_resp::{ReadEvent, read_event};
-use quorate_models::streams::{EventBody, EventId, StoredEvent, StreamRow, read_stream, stream};
+use quorate_models::streams::{EventBody, EventId, StoredEvent, stream};
 use quorate_net::grpc::{Code, Status};
 
 use super::error::EventStoreError;
@@ -71,6 +71,7 @@ impl EventStoreState {
         &self,
         stored: &StoredEvent,
     ) -> Result<(Bytes, EventContent), EventStoreError> {
+        let reservation = self.responses.reserve(stored.content_bytes())?;
         let mut body = self.handle.load(stored.body).await?;
         if !stored.chunks.is_empty() {
             let mut assembled = Vec::from(body);
@@ -81,6 +82,7 @@ impl EventStoreState {
             }
             body = assembled.into();
         }
+        let body = reservation.attach_to(body);
         let read = EventBody::decode(&body).and_then(|EventBody { stream, record }| {
             // The event was reclaimed. Only its stream name remains, for virtual streams.
             let content =
@@ -182,7 +184,7 @@ impl CallContext {
         stream_name: &[u8],
         stored: &StoredEvent,
     ) -> Result<bool, EventStoreError> {
-        let row: Option<StreamRow> = stream(&self.handle.store().read(), stream_name);
+        let row = self.query_tables(|tables| stream(tables, stream_name)).await?;
         let exists = row.is_some_and(|row| {
             let is_visible = !row.is_tombstoned && row.visible().contains(&stored.row.revision());
             is_visible && !is_too_old(&row, stored.row.created)
@@ -198,11 +200,11 @@ impl CallContext {
         let text = std::str::from_utf8(&link.data).unwrap_or_default();
         let Some((revision, name)) = text.split_once('@') else { return Ok(None) };
         let Ok(revision) = revision.parse::<u64>() else { return Ok(None) };
-        let row: Option<StreamRow> = stream(&self.handle.store().read(), name.as_bytes());
+        let row = self.stream_row(name).await?;
         let Some(row) = row.filter(|row| !row.is_tombstoned && row.visible().contains(&revision)) else {
             return Ok(None);
         };
-        let stored = self.query_tables(|tables| read_stream(tables, &row, revision, 1, false)).await?.pop();
+        let stored = self.read_events(&row, revision, 1, false).await?.pop();
         let Some(stored) = stored.filter(|stored| !is_too_old(&row, stored.row.created)) else {
             return Ok(None);
         };

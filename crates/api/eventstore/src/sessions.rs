@@ -21,7 +21,7 @@ use quorate_eventstore_wire::kurrentdb::{
 };
 use quorate_models::streams::{
     AppendPart, AppendRejection, EVENTS_PER_APPEND_MAX, ExpectedState, StreamCheck, StreamRow, StreamWrite,
-    check_expected_state, stream,
+    check_expected_state,
 };
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::BodyReservation;
@@ -320,17 +320,21 @@ impl CallContext {
     async fn commit_session(&self, session: AppendSession) -> Result<CommittedWrite, EventStoreError> {
         let expectations: Vec<(Bytes, ExpectedState)> =
             session.writes.iter().map(|write| (write.stream.clone(), write.expected)).collect();
-        self.append_all(session.writes, Vec::new()).await.map_err(|error| match error {
-            WriteError::Conflict { part: AppendPart::Write(index) | AppendPart::Check(index), rejection } => {
+        match self.append_all(session.writes, Vec::new()).await {
+            Ok(committed) => Ok(committed),
+            Err(WriteError::Conflict {
+                part: AppendPart::Write(index) | AppendPart::Check(index),
+                rejection,
+            }) => {
                 let (stream, expected) = &expectations[index];
-                self.conflict_error(stream, *expected, rejection)
+                Err(self.conflict_error(stream, *expected, rejection).await)
             }
-            WriteError::Request(request_error) => request_error,
-        })
+            Err(WriteError::Request(request_error)) => Err(request_error),
+        }
     }
 
     /// Builds the error for a write whose stream was not in the expected state.
-    fn conflict_error(
+    async fn conflict_error(
         &self,
         stream: &[u8],
         expected: ExpectedState,
@@ -339,12 +343,11 @@ impl CallContext {
         let name = String::from_utf8_lossy(stream);
         match rejection {
             AppendRejection::Tombstoned => tombstoned(&name),
-            _ => conflict(&name, expected, state_of(self.stream_row(&name).as_ref())),
+            _ => match self.stream_row(&name).await {
+                Ok(row) => conflict(&name, expected, state_of(row.as_ref())),
+                Err(error) => error,
+            },
         }
-    }
-
-    fn stream_row(&self, name: &str) -> Option<StreamRow> {
-        stream(&self.handle.store().read(), name.as_bytes())
     }
 
     /// Appends if all checks hold. Otherwise returns an error that lists every violation.
@@ -376,7 +379,7 @@ impl CallContext {
         }
         for _ in 0..ATTEMPTS_MAX {
             let mut conflict = None;
-            if let Some(checks) = self.to_stream_checks(&standalone) {
+            if let Some(checks) = self.to_stream_checks(&standalone).await? {
                 match self.append_all(writes.clone(), checks).await {
                     Ok(written) => return Ok(written),
                     Err(WriteError::Conflict { part: place, rejection }) => {
@@ -385,9 +388,11 @@ impl CallContext {
                     Err(WriteError::Request(error)) => return Err(error),
                 }
             }
-            self.verify_checks(expectations)?;
+            self.verify_checks(expectations).await?;
             if let Some((AppendPart::Write(index), rejection)) = conflict {
-                return Err(self.conflict_error(&writes[index].stream, writes[index].expected, rejection));
+                return Err(self
+                    .conflict_error(&writes[index].stream, writes[index].expected, rejection)
+                    .await);
             }
         }
         Err(super::error::TOO_BUSY.into())
@@ -395,7 +400,10 @@ impl CallContext {
 
     /// Converts the checks to those that the log evaluates. Returns `None` if a stream is expected to be
     /// deleted or tombstoned but is not.
-    fn to_stream_checks(&self, expectations: &[&StreamStateCheck]) -> Option<Vec<StreamCheck>> {
+    async fn to_stream_checks(
+        &self,
+        expectations: &[&StreamStateCheck],
+    ) -> Result<Option<Vec<StreamCheck>>, EventStoreError> {
         let mut checks = Vec::new();
         for StreamStateCheck { stream, state } in expectations {
             if let Some(expected) = expected_from_number(*state) {
@@ -405,24 +413,24 @@ impl CallContext {
             // A tombstone is permanent. A soft deletion lasts only until a tombstone or the next metadata
             // write, so the log must check those.
             let metadata = format!("$${stream}");
-            let last = self.stream_row(&metadata).and_then(|row| row.count.checked_sub(1));
-            if state_of(self.stream_row(stream).as_ref()) != *state {
-                return None;
+            let last = self.stream_row(&metadata).await?.and_then(|row| row.count.checked_sub(1));
+            if state_of(self.stream_row(stream).await?.as_ref()) != *state {
+                return Ok(None);
             }
             if *state == DELETED {
+                let Some(last) = last else { return Ok(None) };
                 checks.push(StreamCheck { stream: stream.clone().into(), expected: ExpectedState::NoStream });
-                checks
-                    .push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last?) });
+                checks.push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last) });
             }
         }
-        Some(checks)
+        Ok(Some(checks))
     }
 
     /// Returns an error that lists all checks that do not currently hold.
-    fn verify_checks(&self, expectations: &[StreamStateCheck]) -> Result<(), EventStoreError> {
+    async fn verify_checks(&self, expectations: &[StreamStateCheck]) -> Result<(), EventStoreError> {
         let (mut violations, mut bytes) = (Vec::new(), 0);
         for (check_index, StreamStateCheck { stream, state }) in (0..).zip(expectations) {
-            let row = self.stream_row(stream);
+            let row = self.stream_row(stream).await?;
             let actual_state = state_of(row.as_ref());
             let holds = expected_from_number(*state).map_or(actual_state == *state, |expected| {
                 check_expected_state(row.as_ref(), expected).is_none()

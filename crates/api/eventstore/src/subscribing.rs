@@ -1,13 +1,15 @@
 //! Catch-up subscriptions: existing events followed by live ones, each delivered once and in order.
 
+use futures_util::StreamExt as _;
 use quorate_eventstore_wire::eventstore::Timestamp;
 use quorate_eventstore_wire::eventstore::streams::read_resp;
-use quorate_models::streams::{StreamRow, last_position, read_stream, stream};
+use quorate_models::streams::last_position;
 use quorate_net::listener::BodySender;
 
 use super::CallContext;
 use super::error::{EventStoreError, STOPPED};
 use super::filter::EventFilter;
+use super::loading::LoadedEvent;
 use super::reading::{
     PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, apply_backpressure, is_full, is_too_old, now_nanos,
     read_response,
@@ -74,10 +76,22 @@ impl CallContext {
     ) -> Result<(), EventStoreError> {
         let subscription_id = id_text(&quorate_tls::random().to_be_bytes());
         let confirmation = read_resp::SubscriptionConfirmation { subscription_id };
-        outgoing.push(read_response(read_resp::Content::Confirmation(confirmation)));
+        let confirmation = read_response(read_resp::Content::Confirmation(confirmation));
         match &read.source {
-            ReadSource::Stream(name) => self.follow_stream(read, name, outgoing).await,
-            ReadSource::All(filter) => self.follow_all(read, filter, outgoing).await,
+            ReadSource::Stream(name) => {
+                // Find the end before confirming, because the client may append as soon as it is confirmed.
+                let next = match read.from {
+                    ReadStart::Start => 0,
+                    ReadStart::At(revision) => revision.saturating_add(1),
+                    ReadStart::End => self.stream_row(name).await?.map_or(0, |row| row.count),
+                };
+                outgoing.push(confirmation);
+                self.follow_stream(read, name, next, outgoing).await
+            }
+            ReadSource::All(filter) => {
+                outgoing.push(confirmation);
+                self.follow_all(read, filter, outgoing).await
+            }
         }
     }
 
@@ -85,15 +99,10 @@ impl CallContext {
         &self,
         read: &ReadRequest,
         name: &str,
+        mut next: u64,
         outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let mut visible = self.handle.visible();
-        let row = || -> Option<StreamRow> { stream(&self.handle.store().read(), name.as_bytes()) };
-        let mut next = match read.from {
-            ReadStart::Start => 0,
-            ReadStart::At(revision) => revision.saturating_add(1),
-            ReadStart::End => row().map_or(0, |row| row.count),
-        };
         let mut is_caught_up = false;
         let (mut call, requirements) = (self.clone(), read.requirements());
         loop {
@@ -101,7 +110,7 @@ impl CallContext {
             // Mark the notification as seen before reading, so that no event is missed in between.
             visible.borrow_and_update();
             call = call.reauthorize(&requirements).await?;
-            let row = row().unwrap_or_default();
+            let row = self.stream_row(name).await?.unwrap_or_default();
             if row.is_tombstoned {
                 return Err(EventStoreError::deleted(name));
             }
@@ -110,18 +119,17 @@ impl CallContext {
                 outgoing.push(fell_behind(&SubscriptionPosition::Revision(next.checked_sub(1))));
             }
             let pin = self.handle.store().pin();
-            let stored = self
-                .query_tables(|tables| read_stream(tables, &row, next, PAGE_EVENTS as u64, false))
-                .await?;
+            let mut stored = self.read_events(&row, next, PAGE_EVENTS as u64, false).await?;
             let is_at_end = next >= row.count;
             // Some of these revisions may have been reclaimed.
             next = next.max(row.count.min(next.saturating_add(PAGE_EVENTS as u64)));
-            for stored in &stored {
-                if !is_too_old(&row, stored.row.created) {
-                    let event =
-                        call.render_event(stored, row.is_virtual.then_some(name), read.format).await?;
-                    outgoing.push(read_response(read_resp::Content::Event(event)));
-                }
+            stored.retain(|stored| !is_too_old(&row, stored.row.created));
+            let mut events = self.load_events(&stored);
+            while let Some(loaded) = events.next().await {
+                let LoadedEvent { stored, stream, content } = loaded?;
+                let virtual_stream = row.is_virtual.then_some(name);
+                let event = call.render_content(stored, stream, content, virtual_stream, read.format).await?;
+                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
                 if is_full(outgoing) {
                     next = stored.revision + 1;
                     break;
@@ -168,7 +176,7 @@ impl CallContext {
                 let (stream_name, content) = self.content(&stored).await?;
                 if filter.matches(&stream_name, content.kind()) {
                     let event = call.render_content(&stored, stream_name, content, None, read.format).await?;
-                    outgoing.push(read_response(read_resp::Content::Event(event)));
+                    outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
                 }
                 examined += 1;
                 if has_checkpoints && examined.is_multiple_of(filter.checkpoint_every) {

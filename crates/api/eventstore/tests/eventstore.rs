@@ -1,6 +1,7 @@
-//! Tests for authentication and authorization on an Event Store node.
+//! Tests for authentication, authorization and the response memory budget on an Event Store node.
 
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use quorate::eventstore::{self, InitialAccounts, Settings};
@@ -110,5 +111,49 @@ async fn users_and_acls_control_reads_and_writes() {
     // The same users apply to all APIs.
     let users = node.client().user_list().await;
     assert!(users.is_err(), "the etcd API also requires authentication");
+    node.shutdown().await;
+}
+
+/// Requests the first event of the stream `large`, and reads only the status of the response.
+fn start_reading(addr: SocketAddr) -> (String, TcpStream) {
+    let mut connection = TcpStream::connect(addr).expect("the node accepts connections");
+    let request = format!(
+        "GET /streams/large/0 HTTP/1.1\r\nHost: {addr}\r\nAccept: application/octet-stream\r\n\
+         ES-ResolveLinkTos: false\r\n\r\n"
+    );
+    connection.write_all(request.as_bytes()).expect("the request is sent");
+    let mut status_line = [0; 12];
+    connection.read_exact(&mut status_line).expect("the response starts");
+    (String::from_utf8_lossy(&status_line[9..]).into_owned(), connection)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_readers_cannot_exceed_the_response_budget() {
+    let settings = Settings {
+        http_port: 0,
+        peer_port: 0,
+        event_bytes_max: 16 << 20,
+        append_bytes_max: 17 << 20,
+        ..Settings::in_memory()
+    };
+    let node = eventstore::start(&settings).await.expect("the node starts");
+    node.ready().await.expect("the node becomes ready");
+    let addr = node.client_addrs()[0];
+    // The event is far larger than the kernel's socket buffers. It is a link, which is read as raw bytes.
+    assert_eq!(send(addr, "POST /streams/large", "", &"@".repeat(15 << 20)).0, 201);
+    assert_eq!(send(addr, "POST /streams/small", "", "1").0, 201);
+    let mut stalled = Vec::new();
+    loop {
+        let (status, connection) = start_reading(addr);
+        if status == "503" {
+            break;
+        }
+        assert_eq!(status, "200");
+        stalled.push(connection);
+        assert!(stalled.len() < 30, "the node holds any number of responses");
+    }
+    assert_eq!(send(addr, "GET /streams/small/0", "", "").0, 200, "small reads continue");
+    drop(stalled);
+    wait_until("the budget to be released", || start_reading(addr).0 == "200").expect("large reads resume");
     node.shutdown().await;
 }

@@ -51,6 +51,8 @@ pub struct StoreConfig {
     /// The limit on changes to paged tables that are held in memory until they are folded into leaves.
     /// Folding starts at half of the limit; at the limit, no more writes are admitted.
     pub pending_bytes_max: u64,
+    /// Whether to fold all changes instead of waiting for half of that limit, so that small tests have leaves.
+    pub folds_eagerly: bool,
 }
 
 /// The target segment size is the live data divided by this number, within the configured limits.
@@ -77,6 +79,7 @@ impl Default for StoreConfig {
             paged: Vec::new(),
             leaf_cache_bytes: 32 << 20,
             pending_bytes_max: 32 << 20,
+            folds_eagerly: false,
         }
     }
 }

@@ -13,9 +13,10 @@ use std::time::Duration;
 use ::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, IF_NONE_MATCH, LOCATION};
 use ::http::{HeaderMap, Method, Request, Response, StatusCode};
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
-use quorate_models::streams::{ExpectedState, StoredEvent, last_position, read_stream, subscriptions};
+use quorate_models::streams::{ExpectedState, StoredEvent, last_position, subscriptions};
 use quorate_net::grpc::Status;
 use quorate_net::listener::{
     Body, BodyError, RequestBody, TEXT, into_head_response, not_allowed, read_full_body, reply,
@@ -28,6 +29,7 @@ use super::appending::{AppendOutcome, expected_from_number, number_of_revision};
 use super::error::EventStoreError;
 use super::filter::EventFilter;
 use super::http::error_page;
+use super::loading::LoadedEvent;
 use super::reading::{ALL, ReadStart, is_too_old};
 use super::render::{EventFormat, RESPONSE_BYTES_MAX};
 use feed::{Embed, FeedPage, Representation};
@@ -342,13 +344,13 @@ impl CallContext {
         from: ReadStart,
         format: EventFormat,
     ) -> Result<ReadEvent, AtomError> {
-        let row = self.readable_stream(stream)?.ok_or(AtomError::NotFound)?;
+        let row = self.readable_stream(stream).await?.ok_or(AtomError::NotFound)?;
         let at = if let ReadStart::At(revision) = from { revision } else { row.count - 1 };
         if !row.visible().contains(&at) {
             return Err(AtomError::NotFound);
         }
         let _pin = self.handle.store().pin();
-        let stored = self.query_tables(|tables| read_stream(tables, &row, at, 1, false)).await?;
+        let stored = self.read_events(&row, at, 1, false).await?;
         let stored = stored.first().filter(|stored| !is_too_old(&row, stored.row.created));
         let stored = stored.ok_or(AtomError::NotFound)?;
         Ok(self.render_event(stored, row.is_virtual.then_some(stream), format).await?)
@@ -415,7 +417,7 @@ impl CallContext {
         forward: bool,
         count: u64,
     ) -> Result<FeedPage, AtomError> {
-        let row = self.readable_stream(stream)?.ok_or(AtomError::NotFound)?;
+        let row = self.readable_stream(stream).await?.ok_or(AtomError::NotFound)?;
         let visible = row.visible();
         let last = row.count - 1;
         let (at, backwards) = match from {
@@ -424,7 +426,7 @@ impl CallContext {
         };
         let count = if backwards { count.min((at + 1).saturating_sub(visible.start)) } else { count };
         let _pin = self.handle.store().pin();
-        let mut stored = self.query_tables(|tables| read_stream(tables, &row, at, count, backwards)).await?;
+        let mut stored = self.read_events(&row, at, count, backwards).await?;
         if !backwards {
             stored.reverse();
         }
@@ -499,18 +501,21 @@ impl CallContext {
         virtual_stream: Option<&str>,
     ) -> Result<Vec<ReadEvent>, EventStoreError> {
         let mut entries = Vec::with_capacity(stored.len());
-        let (embed, mut bytes) = (Embed::from_request(request), 0);
-        for stored in stored {
-            if bytes > RESPONSE_BYTES_MAX {
+        let (embed, mut memory) = (Embed::from_request(request), self.responses.page());
+        let mut events = self.load_events(stored);
+        while let Some(loaded) = events.next().await {
+            if memory.bytes() > RESPONSE_BYTES_MAX {
                 return Err(EventStoreError::invalid(
                     "the page is too large; request fewer events or omit embed",
                 ));
             }
-            let mut read = self.render_event(stored, virtual_stream, event_format(request)).await?;
+            let LoadedEvent { stored, stream, content } = loaded?;
+            let mut read =
+                self.render_content(stored, stream, content, virtual_stream, event_format(request)).await?;
             if matches!(embed, Embed::None | Embed::Rich) {
                 read.event.iter_mut().for_each(feed::drop_data);
             }
-            bytes += prost::Message::encoded_len(&read);
+            memory.add(&read)?;
             entries.push(read);
         }
         Ok(entries)

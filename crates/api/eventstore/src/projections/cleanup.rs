@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_models::streams::{AppendCommand, DELETED, StreamRow, read_stream};
+use quorate_models::streams::{AppendCommand, DELETED, StreamRow};
 
 use super::ProjectionHalt;
 use super::runner::ProjectionRunner;
@@ -19,7 +19,7 @@ impl ProjectionRunner {
     /// Removes what was written in the checkpoint's epoch. Returns the revision at which that epoch ends in
     /// the projection's list of written events.
     pub async fn clear(&self) -> Result<u64, ProjectionHalt> {
-        let written = self.node.stream_row_or_default(&storage::written_events_stream(&self.name));
+        let written = self.node.stream_row_or_default(&storage::written_events_stream(&self.name)).await?;
         for from in (self.checkpoint.value.written_from..written.count).step_by(BATCH_EVENTS_MAX) {
             let _permit = self.permits.acquire().await;
             let mut append = AppendCommand::default();
@@ -30,10 +30,11 @@ impl ProjectionRunner {
                 }
                 // A concurrent metadata write makes the append fail.
                 let metadata = format!("$${stream}");
-                append
-                    .checks
-                    .push(check_unchanged(&metadata, self.node.stream_row_or_default(&metadata).count));
-                let row = self.node.stream_row_or_default(&stream);
+                append.checks.push(check_unchanged(
+                    &metadata,
+                    self.node.stream_row_or_default(&metadata).await?.count,
+                ));
+                let row = self.node.stream_row_or_default(&stream).await?;
                 if before == row.count {
                     append.checks.push(check_unchanged(&stream, row.count));
                 }
@@ -58,12 +59,9 @@ impl ProjectionRunner {
     ) -> Result<BTreeMap<String, u64>, ProjectionHalt> {
         let (node, mut points) = (&self.node, BTreeMap::new());
         let _pin = node.handle.store().pin();
-        for stored in node
-            .query_tables(|tables| read_stream(tables, written, from, BATCH_EVENTS_MAX as u64, false))
-            .await?
-        {
+        for stored in node.read_events(written, from, BATCH_EVENTS_MAX as u64, false).await? {
             let stream = text(&node.content(&stored).await?.0);
-            let row = node.stream_row_or_default(&stream);
+            let row = node.stream_row_or_default(&stream).await?;
             let first = points.get(&stream).copied().unwrap_or(0).max(row.visible().start);
             if stored.row.revision() == first
                 && !row.is_tombstoned

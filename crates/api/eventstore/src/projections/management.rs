@@ -133,6 +133,9 @@ impl CallContext {
             ProjectionPhase::Running
         });
         let owner = self.caller.name.clone();
+        // `inherited` is valid only if the name has no other projection from here on.
+        let previous =
+            self.load_value::<ProjectionDefinition>(&storage::definition_stream(&name)).await?.count;
         let new = ProjectionDefinition {
             query,
             mode,
@@ -140,18 +143,16 @@ impl CallContext {
             owner,
             emits,
             tracks,
+            inherited: self.stream_row_or_default(&storage::written_events_stream(&name)).await?.count,
             ..ProjectionDefinition::default()
         };
         let created = self.redefine(&name, |current| match current.value.phase {
-            ProjectionPhase::Absent => {
-                current.value = ProjectionDefinition {
-                    inherited: self.stream_row_or_default(&storage::written_events_stream(&name)).count,
-                    ..new.clone()
-                };
+            ProjectionPhase::Absent if current.count == previous => {
+                current.value = new.clone();
                 self.begin_epoch(current);
                 Ok(())
             }
-            ProjectionPhase::Deleting { .. } => Err(failed_precondition(format!(
+            ProjectionPhase::Absent | ProjectionPhase::Deleting { .. } => Err(failed_precondition(format!(
                 "Projection '{name}' is still being deleted; try again later"
             ))),
             _ => Err(Status::with(Code::AlreadyExists, format!("Projection '{name}' already exists")).into()),
@@ -191,7 +192,7 @@ impl CallContext {
         let results = storage::result_stream(name, "");
         if previous.phase != ProjectionPhase::Absent
             || self.owns(&previous)
-            || self.stream_row_or_default(&results).visible().is_empty()
+            || self.stream_row_or_default(&results).await?.visible().is_empty()
         {
             return Ok(());
         }

@@ -53,7 +53,7 @@ impl AppendBuilder<'_> {
         check_name(stream)?;
         let node = &self.runner.node;
         if !self.next.contains_key(stream) {
-            let row = node.stream_row_or_default(stream);
+            let row = node.stream_row_or_default(stream).await?;
             if row.is_tombstoned {
                 return Err(ProjectionHalt::Fault(format!(
                     "the projection writes to the stream '{stream}', which is permanently deleted"
@@ -70,7 +70,7 @@ impl AppendBuilder<'_> {
         let mut batch = AppendBatch::default();
         batch.add(node, stream, ProposedEvent::new(id, kind, is_json, metadata.into(), data.into()))?;
         let mut write = batch.into_write(stream, ExpectedState::Any)?;
-        node.keep_deleted_events_truncated(&mut write);
+        node.keep_deleted_events_truncated(&mut write).await?;
         self.push_listed(write);
         let next = self.next.entry(stream.to_owned()).or_default();
         *next += 1;
@@ -110,7 +110,7 @@ impl AppendBuilder<'_> {
         }
         if definition.tracks
             && !self.next.contains_key(&stream)
-            && self.owner.stream_row_or_default(&stream).visible().is_empty()
+            && self.owner.stream_row_or_default(&stream).await?.visible().is_empty()
         {
             self.push(
                 &storage::tracking_stream(&self.runner.name),
@@ -156,7 +156,7 @@ impl AppendBuilder<'_> {
         self.push(&result_stream, LINK, format!("{revision}@{partition_stream}"), metadata).await.map(drop)
     }
 
-    fn push_state(&mut self, changed: ChangedState) -> Result<(), ProjectionHalt> {
+    async fn push_state(&mut self, changed: ChangedState) -> Result<(), ProjectionHalt> {
         let (custom, data) = (Bytes::from(changed.result.unwrap_or_default()), Bytes::from(changed.state));
         let (bytes, bytes_max) = (custom.len() + data.len(), self.owner.config.event_bytes_max);
         if bytes > bytes_max {
@@ -166,7 +166,11 @@ impl AppendBuilder<'_> {
         }
         let stream = storage::state_stream(&self.runner.name, &changed.partition);
         let content = EventContent { is_json: true, kind: "$ProjectionState".into(), custom, data };
-        self.push_listed(replace_write(&stream, self.owner.stream_row_or_default(&stream).count, &content));
+        self.push_listed(replace_write(
+            &stream,
+            self.owner.stream_row_or_default(&stream).await?.count,
+            &content,
+        ));
         Ok(())
     }
 }
@@ -193,11 +197,9 @@ impl ProjectionRunner {
                 )));
             }
         }
-        folded
-            .changed
-            .into_iter()
-            .take(EVENTS_PER_APPEND_MAX)
-            .try_for_each(|changed| builder.push_state(changed))?;
+        for changed in folded.changed.into_iter().take(EVENTS_PER_APPEND_MAX) {
+            builder.push_state(changed).await?;
+        }
         Ok(builder.append)
     }
 

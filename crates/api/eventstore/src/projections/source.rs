@@ -132,7 +132,7 @@ impl InputPage {
         let mut page = Self { horizon: last_position(tables), is_at_end: true, ..Self::default() };
         let per_stream = (BATCH_EVENTS_MAX / names.len()).max(EVENTS_PER_STREAM_MIN) as u64;
         for name in names {
-            let row = stream(tables, name.as_bytes()).unwrap_or_default();
+            let row = stream(tables, name.as_bytes())?.unwrap_or_default();
             let before = from.next.get(name).copied().unwrap_or(0);
             let next = before.max(row.visible().start);
             let stored = read_stream(tables, &row, next, per_stream, false)?;

@@ -131,11 +131,10 @@ impl CallContext {
                 checkpoint.position = last;
                 (0, last)
             } else if !checkpoint.next.is_empty() {
-                let total: u64 = checkpoint
-                    .next
-                    .keys()
-                    .map(|stream| self.stream_row_or_default(stream).count)
-                    .fold(0, u64::saturating_add);
+                let mut total = 0_u64;
+                for stream in checkpoint.next.keys() {
+                    total = total.saturating_add(self.stream_row_or_default(stream).await?.count);
+                }
                 (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
             } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
                 // The projection's own checkpoint event always lies after its position, so do not count that

@@ -181,8 +181,8 @@ pub(super) fn json_content(kind: &'static str, value: &impl Serialize) -> EventC
 }
 
 impl EventStoreState {
-    pub(super) fn stream_row_or_default(&self, name: &str) -> StreamRow {
-        stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default()
+    pub(super) async fn stream_row_or_default(&self, name: &str) -> Result<StreamRow, EventStoreError> {
+        Ok(self.stream_row(name).await?.unwrap_or_default())
     }
 
     /// Returns the last event of a stream, if it is readable.
@@ -193,7 +193,7 @@ impl EventStoreState {
         let _pin = self.handle.store().pin();
         // Read the row and the event in one query, because the next append frees this event.
         let lookup = self.query_tables(|tables| {
-            let row = stream(tables, name.as_bytes()).unwrap_or_default();
+            let row = stream(tables, name.as_bytes())?.unwrap_or_default();
             let last = row.visible().next_back().unwrap_or(row.count);
             Ok((row.count, read_stream(tables, &row, last, 1, false)?.pop()))
         });

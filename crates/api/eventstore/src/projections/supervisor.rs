@@ -62,7 +62,7 @@ async fn supervise(node: CallContext, config: ProjectionsConfig) {
     while node.handle.status().failed.is_none() {
         if !node.handle.status().is_leader {
             (tasks, catalog_count) = (BTreeMap::new(), 0);
-        } else if node.stream_row_or_default(CATALOG).count != catalog_count
+        } else if node.stream_row_or_default(CATALOG).await.is_ok_and(|row| row.count != catalog_count)
             && let Ok(catalog) = node.load_value::<ProjectionCatalog>(CATALOG).await
         {
             catalog_count = catalog.count;

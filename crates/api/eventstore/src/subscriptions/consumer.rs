@@ -31,8 +31,6 @@ use crate::{CallContext, MESSAGE_TIMEOUT, RequestMessages};
 
 /// The interval at which a node renews its session.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(4);
-/// The maximum length of the reason that is stored with a parked event.
-const REASON_CHARS_MAX: usize = 256;
 
 /// The node's session, shared by all consumers that it serves, and the time of its last renewal.
 pub(crate) struct SessionRenewal {
@@ -257,7 +255,7 @@ impl CallContext {
                 Some((id, event)) => {
                     consumer.positions.insert(id, position);
                     consumer.sent.insert(position, retries);
-                    outgoing.push(encode_response(read_resp::Content::Event(event)));
+                    outgoing.push(self.responses.count(encode_response(read_resp::Content::Event(event)))?);
                 }
                 None => unreadable.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
             }
@@ -328,7 +326,8 @@ impl CallContext {
                 Some(read_req::Content::Nack(nack)) => {
                     let outcome = match nack.action() {
                         Action::Park => {
-                            let reason = nack.reason.chars().take(REASON_CHARS_MAX).collect();
+                            let reason =
+                                nack.reason.chars().take(subscriptions::PARK_REASON_BYTES_MAX).collect();
                             DeliveryOutcome::Park(reason)
                         }
                         Action::Skip => DeliveryOutcome::Ack,

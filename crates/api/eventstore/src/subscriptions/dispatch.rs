@@ -8,7 +8,7 @@ use quorate_models::streams::subscriptions::{
     self, Consumer, Delivery, DeliveryPosition, DeliverySource, Dispatch, PersistentSubscription,
     SubscriptionCommand, SubscriptionResult, WaitingEvent,
 };
-use quorate_models::streams::{ExpectedState, StoredEvent, event, read_stream, stream};
+use quorate_models::streams::{ExpectedState, StoredEvent, event};
 use quorate_store::Tables;
 use sha2::{Digest as _, Sha256};
 
@@ -48,11 +48,14 @@ pub(super) struct Dispatcher {
 struct DispatchPlan {
     consumers: Vec<(u64, Consumer)>,
     deliveries: Vec<Delivery>,
+    /// The number of deliveries at which the dispatch is complete.
+    deliveries_max: usize,
 }
 
 impl DispatchPlan {
     fn has_capacity(&self) -> bool {
-        self.consumers.iter().any(|(_, consumer)| consumer.has_capacity())
+        self.deliveries.len() < self.deliveries_max
+            && self.consumers.iter().any(|(_, consumer)| consumer.has_capacity())
     }
 }
 
@@ -76,6 +79,9 @@ impl Dispatcher {
 
     /// Assigns an event to a consumer. Returns false if no eligible consumer has capacity.
     fn assign(&mut self, plan: &mut DispatchPlan, position: DeliveryPosition, pin_key: &[u8]) -> bool {
+        if plan.deliveries.len() >= plan.deliveries_max {
+            return false;
+        }
         let count = plan.consumers.len();
         let has_capacity = |index: &usize| plan.consumers[*index].1.has_capacity();
         let chosen = match self.strategy {
@@ -157,12 +163,13 @@ impl CallContext {
         consumers: Vec<(u64, Consumer)>,
     ) -> Result<bool, EventStoreError> {
         let number = dispatcher.subscription;
-        let (subscription, waiting) = {
+        let (subscription, waiting, new_deliveries_max) = {
             let tables = self.handle.store().read();
             let Some(subscription) = subscriptions::get_subscription(&tables, number) else {
                 return Ok(false);
             };
-            (subscription, subscriptions::waiting(&tables, number, PAGE_SIZE))
+            let new_deliveries_max = subscriptions::new_deliveries_max(&tables, &subscription);
+            (subscription, subscriptions::waiting(&tables, number, PAGE_SIZE), new_deliveries_max)
         };
         let (parking, to_retry): (Vec<_>, Vec<_>) = waiting
             .into_iter()
@@ -171,7 +178,7 @@ impl CallContext {
             self.park(number, &subscription, parking).await?;
             return Ok(true);
         }
-        let mut plan = DispatchPlan { consumers, deliveries: Vec::new() };
+        let mut plan = DispatchPlan { consumers, deliveries: Vec::new(), deliveries_max: PAGE_SIZE };
         let _pin = self.handle.store().pin();
         for (position, _) in to_retry {
             if !plan.has_capacity() {
@@ -184,6 +191,7 @@ impl CallContext {
             };
             dispatcher.assign(&mut plan, position, &pin_key);
         }
+        plan.deliveries_max = plan.deliveries.len() + new_deliveries_max as usize;
         let mut next = subscription.next;
         while next[1] < subscription.replayed && plan.has_capacity() {
             let position = DeliveryPosition { source: DeliverySource::Parked, offset: next[1] };
@@ -257,13 +265,12 @@ impl CallContext {
             let events = page.events.into_iter().map(|stored| (stored.position, stored, true)).collect();
             return Ok(SourcePage { events, next: page.next, is_end });
         }
-        let row = stream(&self.handle.store().read(), subscription.name.source.as_bytes());
+        let row = self.stream_row(&subscription.name.source).await?;
         let Some(row) = row.filter(|row| !row.is_tombstoned) else {
             return Ok(SourcePage { events: Vec::new(), next, is_end: true });
         };
         let next = next.max(row.visible().start);
-        let stored =
-            self.query_tables(|tables| read_stream(tables, &row, next, PAGE_SIZE as u64, false)).await?;
+        let stored = self.read_events(&row, next, PAGE_SIZE as u64, false).await?;
         let events = stored.into_iter().map(|stored| {
             let is_retained = !is_too_old(&row, stored.row.created);
             (stored.revision, stored, is_retained)
@@ -285,10 +292,10 @@ impl CallContext {
             DeliverySource::Subscribed => subscription.name.source.clone(),
             DeliverySource::Parked => parked_stream(&subscription.name),
         };
-        let row = stream(&self.handle.store().read(), source.as_bytes());
+        let row = self.stream_row(&source).await?;
         let row = row.filter(|row| !row.is_tombstoned && row.visible().contains(&position.offset));
         let Some(row) = row else { return Ok(None) };
-        Ok(self.query_tables(|tables| read_stream(tables, &row, position.offset, 1, false)).await?.pop())
+        Ok(self.read_events(&row, position.offset, 1, false).await?.pop())
     }
 
     async fn pinning_key_at(

@@ -305,7 +305,7 @@ impl CallContext {
         let consumer = self.http_consumer(name, number, stopping).await?;
         let mut dispatcher = Dispatcher::new(number, &subscription);
         let row = || subscriptions::consumer(&self.handle.store().read(), number, consumer);
-        let mut events = Vec::new();
+        let (mut events, mut memory) = (Vec::new(), self.responses.page());
         while events.is_empty() {
             let before = row().ok_or_else(|| not_found(name))?;
             let capacity =
@@ -324,7 +324,10 @@ impl CallContext {
                     .render_delivery(event_format(&subscription), &subscription, position, retries)
                     .await?
                 {
-                    Some((_, event)) => events.push(event),
+                    Some((_, event)) => {
+                        memory.add(&event)?;
+                        events.push(event);
+                    }
                     None => unreadable.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
                 }
             }

@@ -22,7 +22,7 @@ use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::subscriptions::{
     self, SubscriptionCommand, SubscriptionName, SubscriptionResult,
 };
-use quorate_models::streams::{AppendCommand, Command, NAME_BYTES_MAX, StreamsResult, stream};
+use quorate_models::streams::{AppendCommand, Command, NAME_BYTES_MAX, StreamsResult};
 use quorate_net::grpc::{self, Code};
 
 use super::access::{OPERATORS, Requirement};
@@ -30,7 +30,7 @@ use super::appending::stream_name_of;
 use super::error::EventStoreError;
 use super::reading::ALL;
 use super::write_result::WriteError;
-use super::{CallContext, EventStoreState, RequestMessages, read_unary};
+use super::{CallContext, RequestMessages, read_unary};
 use settings::SubscriptionSpec;
 
 pub(super) use consumer::SessionRenewal;
@@ -78,6 +78,16 @@ fn rejection_error(result: SubscriptionResult, subscription: &SubscriptionName) 
             subscription,
         ),
         SubscriptionResult::Full => EventStoreError::max_subscribers_reached(subscription),
+        SubscriptionResult::TooMany => {
+            let message = format!(
+                "cannot store the subscription group {}: a cluster may have {} persistent subscriptions, \
+                 whose names and settings total {} bytes; delete some first",
+                subscription.name,
+                subscriptions::SUBSCRIPTIONS_MAX,
+                subscriptions::ALL_SUBSCRIPTIONS_BYTES_MAX,
+            );
+            grpc::Status::with(Code::FailedPrecondition, message).into()
+        }
         _ => not_found(subscription),
     }
 }
@@ -132,7 +142,7 @@ impl CallContext {
                 let subscription_info = Some(
                     self.subscription_info(&subscription_name_of!(request.options, get_info_req)).await?,
                 );
-                Ok(grpc::framed(&GetInfoResp { subscription_info }))
+                self.responses.count(grpc::framed(&GetInfoResp { subscription_info }))
             }
             "List" => self.list_subscriptions(read_unary(messages).await?).await,
             "ReplayParked" | "TruncateParked" => {
@@ -236,7 +246,7 @@ impl CallContext {
         until: Option<u64>,
     ) -> Result<(), EventStoreError> {
         self.read_index().await?;
-        let parked = event_count(self, &parked_stream(&subscription));
+        let parked = self.stream_row(&parked_stream(&subscription)).await?.map_or(0, |row| row.count);
         let until = until.map_or(parked, |until| until.min(parked));
         self.manage_subscription(
             &subscription,
@@ -253,7 +263,7 @@ impl CallContext {
     ) -> Result<(), EventStoreError> {
         self.subscription_info(&subscription).await?;
         let name = parked_stream(&subscription);
-        let parked = stream(&self.handle.store().read(), name.as_bytes()).unwrap_or_default().visible();
+        let parked = self.stream_row(&name).await?.unwrap_or_default().visible();
         let until = until.unwrap_or(u64::MAX).min(parked.end);
         if until <= parked.start {
             return Ok(());
@@ -270,9 +280,9 @@ impl CallContext {
     async fn subscription_info(&self, name: &SubscriptionName) -> Result<SubscriptionInfo, EventStoreError> {
         self.read_index().await?;
         self.authorize(&MANAGE_REQUIREMENTS).await?;
-        let tables = self.handle.store().read();
-        let (number, subscription) = subscriptions::find(&tables, name).ok_or_else(|| not_found(name))?;
-        Ok(status::info(&tables, &self.rates, number, &subscription))
+        let found = subscriptions::find(&self.handle.store().read(), name);
+        let (number, subscription) = found.ok_or_else(|| not_found(name))?;
+        self.query_tables(|tables| status::info(tables, &self.rates, number, &subscription)).await
     }
 
     /// Returns information on all subscriptions, or on those of `source`. Fails if `source` has none.
@@ -282,13 +292,15 @@ impl CallContext {
     ) -> Result<Vec<SubscriptionInfo>, EventStoreError> {
         self.read_index().await?;
         self.authorize(&MANAGE_REQUIREMENTS).await?;
-        let tables = self.handle.store().read();
-        let groups = subscriptions::list_subscriptions(&tables).into_iter();
-        let groups =
-            groups.filter(|(_, subscription)| source.is_none_or(|source| subscription.name.source == source));
-        let infos: Vec<_> = groups
-            .map(|(number, subscription)| status::info(&tables, &self.rates, number, &subscription))
-            .collect();
+        let mut groups = subscriptions::list_subscriptions(&self.handle.store().read());
+        groups.retain(|(_, subscription)| source.is_none_or(|source| subscription.name.source == source));
+        let (mut infos, mut memory) = (Vec::with_capacity(groups.len()), self.responses.page());
+        for (number, subscription) in groups {
+            let info =
+                self.query_tables(|tables| status::info(tables, &self.rates, number, &subscription)).await?;
+            memory.add(&info)?;
+            infos.push(info);
+        }
         match source {
             Some(source) if infos.is_empty() => {
                 Err(not_found(&SubscriptionName { source: source.to_owned(), name: String::new() }))
@@ -309,11 +321,6 @@ impl CallContext {
             Some(ListOption::ListAllSubscriptions(_)) | None => None,
         };
         let subscriptions = self.subscriptions_info(source.as_deref()).await?;
-        Ok(grpc::framed(&ListResp { subscriptions }))
+        self.responses.count(grpc::framed(&ListResp { subscriptions }))
     }
-}
-
-/// Returns the number of events that were ever appended to a stream.
-fn event_count(shared: &EventStoreState, name: &str) -> u64 {
-    stream(&shared.handle.store().read(), name.as_bytes()).map_or(0, |row| row.count)
 }

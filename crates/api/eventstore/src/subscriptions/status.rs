@@ -9,11 +9,13 @@ use quorate_models::streams::subscriptions::{
     self, Consumer, PersistentSubscription, SubscriptionName, SubscriptionStart,
 };
 use quorate_models::streams::{last_position, stream};
-use quorate_store::Tables;
+use quorate_store::{MissingLeaf, Tables};
 use serde_json::{Value, json};
 
 use super::settings::{checkpoint_after_ms, options, strategy, timeout_ms};
 use super::{ALL, SettlementRates, parked_stream};
+use crate::EventStoreState;
+use crate::error::EventStoreError;
 
 fn clamped(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
@@ -30,30 +32,37 @@ pub(super) fn consumer_description(user: Option<&str>, node: MemberId, connectio
 }
 
 /// Returns the position after the last event of the subscription's source.
-fn source_end(tables: &Tables, subscription: &PersistentSubscription) -> u64 {
-    match subscription.name.source.as_str() {
+fn source_end(tables: &Tables, subscription: &PersistentSubscription) -> Result<u64, MissingLeaf> {
+    Ok(match subscription.name.source.as_str() {
         ALL => last_position(tables) + 1,
-        source => stream(tables, source.as_bytes()).map_or(0, |row| row.count),
-    }
+        source => stream(tables, source.as_bytes())?.map_or(0, |row| row.count),
+    })
 }
 
 /// Returns the number of parked events that have been neither replayed nor discarded.
-fn parked_count(tables: &Tables, subscription: &PersistentSubscription) -> u64 {
-    let visible = stream(tables, parked_stream(&subscription.name).as_bytes()).unwrap_or_default().visible();
-    visible.end.saturating_sub(visible.start.max(subscription.next[1]))
+fn parked_count(tables: &Tables, subscription: &PersistentSubscription) -> Result<u64, MissingLeaf> {
+    let visible = stream(tables, parked_stream(&subscription.name).as_bytes())?.unwrap_or_default().visible();
+    Ok(visible.end.saturating_sub(visible.start.max(subscription.next[1])))
 }
 
 /// Returns four numbers per subscription: consumers, events in flight, events not yet dispatched, and parked
 /// events.
-pub(crate) fn metrics(tables: &Tables) -> Vec<(SubscriptionName, [u64; 4])> {
-    let metrics_of = |(number, subscription): (u64, PersistentSubscription)| {
-        let consumers = subscriptions::consumers(tables, number);
-        let in_flight = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
-        let lag = source_end(tables, &subscription).saturating_sub(subscription.next[0]);
-        let values = [consumers.len() as u64, in_flight, lag, parked_count(tables, &subscription)];
-        (subscription.name, values)
-    };
-    subscriptions::list_subscriptions(tables).into_iter().map(metrics_of).collect()
+pub(crate) async fn metrics(
+    shared: &EventStoreState,
+) -> Result<Vec<(SubscriptionName, [u64; 4])>, EventStoreError> {
+    let all = subscriptions::list_subscriptions(&shared.handle.store().read());
+    let mut metrics = Vec::with_capacity(all.len());
+    for (number, subscription) in all {
+        let values = shared.query_tables(|tables| {
+            let lag = source_end(tables, &subscription)?.saturating_sub(subscription.next[0]);
+            let consumers = subscriptions::consumers(tables, number);
+            let in_flight = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
+            Ok([consumers.len() as u64, in_flight, lag, parked_count(tables, &subscription)?])
+        });
+        let values = values.await?;
+        metrics.push((subscription.name, values));
+    }
+    Ok(metrics)
 }
 
 fn connection(rates: &SettlementRates, number: u64, consumer: &Consumer) -> ConnectionInfo {
@@ -79,15 +88,15 @@ pub(super) fn info(
     rates: &SettlementRates,
     number: u64,
     subscription: &PersistentSubscription,
-) -> SubscriptionInfo {
+) -> Result<SubscriptionInfo, MissingLeaf> {
     let settings = options(subscription).settings.unwrap_or_default();
     let consumers = subscriptions::consumers(tables, number);
     let in_flight: usize = consumers.iter().map(|(_, consumer)| consumer.in_flight.len()).sum();
     let waiting = subscriptions::waiting(tables, number, usize::MAX);
     let checkpoint = subscriptions::checkpoint(tables, number, subscription);
-    let (end, parked) = (source_end(tables, subscription), parked_count(tables, subscription));
+    let (end, parked) = (source_end(tables, subscription)?, parked_count(tables, subscription)?);
     let rate = rates.rate(number, subscription.settled, Instant::now());
-    SubscriptionInfo {
+    Ok(SubscriptionInfo {
         event_source: subscription.name.source.clone(),
         group_name: subscription.name.name.clone(),
         status: "Live".to_owned(),
@@ -128,7 +137,7 @@ pub(super) fn info(
         max_subscriber_count: settings.max_subscriber_count,
         parked_message_count: i64::try_from(parked).unwrap_or(i64::MAX),
         ..SubscriptionInfo::default()
-    }
+    })
 }
 
 /// Renders the status as JSON for the HTTP API.

@@ -1,7 +1,7 @@
 //! Reads of single events, and of slices of a stream or of `$all`.
 
 use bytes::Bytes;
-use prost::Message as _;
+use futures_util::StreamExt as _;
 use quorate_eventstore_wire::eventstore::streams::read_req::options::{FilterOptions, filter_options};
 use quorate_eventstore_wire::eventstore::streams::read_resp::ReadEvent;
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
@@ -12,15 +12,16 @@ use quorate_eventstore_wire::eventstore::tcp::{
     self, EventRecord, ReadAllEventsCompleted, ReadEventCompleted, ReadStreamEventsCompleted, ResolvedEvent,
     ResolvedIndexedEvent,
 };
-use quorate_models::streams::{last_position, read_stream};
+use quorate_models::streams::last_position;
 use quorate_net::grpc::Code;
 
-use super::packages::{CorrelationId, swap_event_id_byte_order};
+use super::packages::{CorrelationId, package, swap_event_id_byte_order};
 use super::{TcpSession, command, read};
 use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
+use crate::loading::LoadedEvent;
 use crate::reading::{ALL, is_too_old};
 use crate::record::event_id as id_of;
 use crate::render::{EventFormat, RESPONSE_BYTES_MAX};
@@ -120,29 +121,28 @@ impl TcpSession {
         body: Bytes,
     ) -> Result<(), EventStoreError> {
         call.read_index().await?;
-        match command {
-            command::READ_EVENT => {
-                let done = self.read_event(call, read(body)?).await?;
-                self.send(command + 1, id, &done).await;
-            }
+        // Only the encoded response is held while it waits for the connection.
+        let response = match command {
+            command::READ_EVENT => package(command + 1, id, &self.read_event(call, read(body)?).await?),
             command::READ_STREAM_FORWARD | command::READ_STREAM_BACKWARD => {
-                let done =
-                    self.read_stream(call, read(body)?, command == command::READ_STREAM_BACKWARD).await?;
-                self.send(command + 1, id, &done).await;
+                let backwards = command == command::READ_STREAM_BACKWARD;
+                package(command + 1, id, &self.read_stream(call, read(body)?, backwards).await?)
             }
             command::READ_FILTERED_FORWARD => {
-                self.send(command + 1, id, &self.read_all_filtered(call, read(body)?, false).await?).await;
+                package(command + 1, id, &self.read_all_filtered(call, read(body)?, false).await?)
             }
             command::READ_FILTERED_BACKWARD => {
                 let done = self.read_all_filtered(call, read(body)?, true).await?;
-                self.send(command::READ_FILTERED_BACKWARD_COMPLETED, id, &done).await;
+                package(command::READ_FILTERED_BACKWARD_COMPLETED, id, &done)
             }
             _ => {
                 let backwards = command == command::READ_ALL_BACKWARD;
                 let done = self.read_all(call, read(body)?, backwards, (&EventFilter::none(), 0)).await?;
-                self.send(command + 1, id, &done).await;
+                package(command + 1, id, &done)
             }
-        }
+        };
+        // If the connection is closed, the response is not needed.
+        let _ = self.outgoing.send(call.responses.count(response)?).await;
         Ok(())
     }
 
@@ -155,7 +155,7 @@ impl TcpSession {
         resolve_links: bool,
     ) -> Result<Option<StreamSlice>, EventStoreError> {
         call.authorize(&[Requirement::Stream(StreamPermission::Read, name.to_owned())]).await?;
-        let Some(row) = call.readable_stream(name)? else { return Ok(None) };
+        let Some(row) = call.readable_stream(name).await? else { return Ok(None) };
         let (visible, last) = (row.visible(), row.count - 1);
         let from = u64::try_from(from).unwrap_or(last);
         let (from, available) = match backwards {
@@ -164,19 +164,26 @@ impl TcpSession {
         };
         let mut count = count.clamp(1, SLICE_EVENTS_MAX).min(available);
         let _pin = call.handle.store().pin();
-        let stored = call.query_tables(|tables| read_stream(tables, &row, from, count, backwards)).await?;
-        let retained = stored.iter().filter(|stored| !is_too_old(&row, stored.row.created));
+        let mut stored = call.read_events(&row, from, count, backwards).await?;
+        stored.retain(|stored| !is_too_old(&row, stored.row.created));
         let mut events = Vec::with_capacity(stored.len());
-        let mut bytes = 0;
-        for stored in retained {
-            if bytes > RESPONSE_BYTES_MAX {
+        let (mut loading, mut memory) = (call.load_events(&stored), call.responses.page());
+        while let Some(loaded) = loading.next().await {
+            let LoadedEvent { stored, stream, content } = loaded?;
+            if memory.bytes() > RESPONSE_BYTES_MAX {
                 count = stored.revision.abs_diff(from);
                 break;
             }
             let rendered = call
-                .render_event(stored, row.is_virtual.then_some(name), event_format(resolve_links))
+                .render_content(
+                    stored,
+                    stream,
+                    content,
+                    row.is_virtual.then_some(name),
+                    event_format(resolve_links),
+                )
                 .await?;
-            bytes += rendered.encoded_len();
+            memory.add(&rendered)?;
             events.push(to_indexed_event(rendered.event, rendered.link));
         }
         let is_end = count == available;
@@ -347,9 +354,10 @@ impl TcpSession {
         let _pin = call.handle.store().pin();
         let page = call.page_of_all(from, window, backwards).await?;
         let mut events = Vec::with_capacity(page.events.len());
-        let (mut next, mut bytes) = (if page.next == u64::MAX { 0 } else { page.next }, 0);
+        let (mut next, mut memory) =
+            (if page.next == u64::MAX { 0 } else { page.next }, call.responses.page());
         for stored in &page.events {
-            if bytes > RESPONSE_BYTES_MAX || events.len() == count {
+            if memory.bytes() > RESPONSE_BYTES_MAX || events.len() == count {
                 next = stored.position + u64::from(backwards);
                 break;
             }
@@ -360,7 +368,7 @@ impl TcpSession {
             let rendered = call
                 .render_content(stored, stream_name, content, None, event_format(request.resolve_link_tos))
                 .await?;
-            bytes += rendered.encoded_len();
+            memory.add(&rendered)?;
             events.push(to_resolved_event(rendered));
         }
         Ok(done(events, next.cast_signed(), ReadAllResult::Success, None))

@@ -16,8 +16,8 @@ use quorate_eventstore_wire::eventstore::tcp::{
     SubscriptionDropped, group_changed,
 };
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
+use quorate_models::streams::last_position;
 use quorate_models::streams::subscriptions::SubscriptionName;
-use quorate_models::streams::{last_position, stream};
 use quorate_net::grpc::{self, Code, MessageReader};
 use quorate_net::listener::{Body, RequestBody};
 use tokio::sync::{mpsc, oneshot};
@@ -85,8 +85,12 @@ fn to_grpc_subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Even
 }
 
 impl EventStoreState {
-    fn is_tombstoned(&self, name: &str) -> bool {
-        stream(&self.handle.store().read(), name.as_bytes()).is_some_and(|row| row.is_tombstoned)
+    /// Returns why a catch-up subscription to a stream has ended.
+    async fn drop_reason(&self, name: &str) -> SubscriptionDropReason {
+        match self.stream_row(name).await {
+            Ok(Some(row)) if row.is_tombstoned => SubscriptionDropReason::NotFound,
+            _ => SubscriptionDropReason::AccessDenied,
+        }
     }
 }
 
@@ -131,7 +135,7 @@ impl TcpSession {
         id: &CorrelationId,
         (response, cancelled): (Response<Body>, oneshot::Receiver<()>),
         to_package: impl Fn(M) -> Option<Bytes>,
-        reason: impl FnOnce() -> SubscriptionDropReason,
+        reason: impl Future<Output = SubscriptionDropReason>,
     ) -> Result<(), EventStoreError> {
         if let Some(Err(status)) = grpc::status_of(response.headers())
             && status.code == Code::Unavailable
@@ -145,6 +149,8 @@ impl TcpSession {
         let forwarding = async {
             while let Ok(Some(response)) = responses.next().await {
                 let Some(package) = to_package(grpc::decode(response)?) else { continue };
+                // The subscription cannot continue without this event.
+                let Ok(package) = self.shared.responses.count(package) else { break };
                 // If the connection is closed, the response is not needed.
                 let _ = self.outgoing.send(package).await;
             }
@@ -156,7 +162,7 @@ impl TcpSession {
             _ = cancelled => return Ok(()),
             done = forwarding => done?,
         }
-        self.drop_subscription(id, reason()).await;
+        self.drop_subscription(id, reason.await).await;
         Ok(())
     }
 
@@ -178,13 +184,19 @@ impl TcpSession {
         let (messages, cancelled) =
             self.register_subscription(id, grpc::framed(&to_grpc_subscription(request)?));
         let response = call.read(messages, self.stopping.clone()).await;
+        // Read the stream after the subscription has started, so that it covers all later events.
+        let last_event_number = match self.shared.stream_row(&name).await {
+            Ok(row) => row.map_or(-1, |row| row.count.cast_signed() - 1),
+            Err(error) => {
+                self.lock_subscriptions().remove(id);
+                return Err(error);
+            }
+        };
         let to_package = |response: ReadResp| match response.content? {
             read_resp::Content::Confirmation(_) => {
-                let tables = self.shared.handle.store().read();
-                let row = stream(&tables, name.as_bytes());
                 let confirmation = SubscriptionConfirmation {
-                    last_commit_position: last_position(&tables).cast_signed(),
-                    last_event_number: Some(row.map_or(-1, |row| row.count.cast_signed() - 1)),
+                    last_commit_position: last_position(&self.shared.handle.store().read()).cast_signed(),
+                    last_event_number: Some(last_event_number),
                 };
                 Some(package(command::SUBSCRIBE + 1, id, &confirmation))
             }
@@ -201,10 +213,7 @@ impl TcpSession {
             }
             _ => None,
         };
-        let reason = || match self.shared.is_tombstoned(&name) {
-            true => SubscriptionDropReason::NotFound,
-            false => SubscriptionDropReason::AccessDenied,
-        };
+        let reason = self.shared.drop_reason(&name);
         self.relay(id, (response, cancelled), to_package, reason).await
     }
 
@@ -252,7 +261,7 @@ impl TcpSession {
                 Some(package(command::PERSISTENT_EVENT_APPEARED, id, &appeared))
             }
         };
-        self.relay(id, (response, cancelled), to_package, || reason).await
+        self.relay(id, (response, cancelled), to_package, std::future::ready(reason)).await
     }
 
     /// Forwards an acknowledgement or negative acknowledgement to its persistent subscription.

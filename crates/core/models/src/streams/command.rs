@@ -31,7 +31,7 @@ pub enum Command {
         event: NewEvent,
     },
     Subscription(SubscriptionCommand),
-    /// Frees the space of unreadable events, in streams starting at the name `from`. The leader of `term`
+    /// Frees the space of unreadable events, in streams starting at the key `from`. The leader of `term`
     /// proposed it, and it has no effect if committed in a later term.
     Reclaim {
         term: Term,
@@ -63,6 +63,22 @@ pub struct AppendCommand {
     pub writes: Vec<StreamWrite>,
     /// Additional preconditions, evaluated against the state before the writes.
     pub checks: Vec<StreamCheck>,
+}
+
+impl AppendCommand {
+    /// Returns the streams whose rows decide whether the append is accepted. Names may repeat.
+    pub fn validated_streams(&self) -> impl Iterator<Item = &Bytes> {
+        let written = self.writes.iter().flat_map(|write| {
+            std::iter::once(&write.stream).chain(write.metadata_for.as_ref().map(|update| &update.stream))
+        });
+        self.checks.iter().map(|check| &check.stream).chain(written)
+    }
+
+    /// Returns the virtual streams of all events, except those for the first event of a stream. Names may
+    /// repeat.
+    pub fn virtual_streams(&self) -> impl Iterator<Item = &Bytes> {
+        self.writes.iter().flat_map(|write| &write.events).flat_map(|event| &event.virtual_streams)
+    }
 }
 
 /// The next batch of events from another server, imported atomically and unchanged.
@@ -189,7 +205,7 @@ pub enum StreamsResult {
     Upload(UploadResult),
     /// The result of a reclaim command. `events` is the number of events whose content was freed.
     Reclaimed {
-        /// The stream at which to continue, or `None` if all streams have been visited.
+        /// The key of the stream at which to continue, or `None` if all streams have been visited.
         next: Option<Bytes>,
         events: u64,
         /// Whether any visited stream has limits under which more events will expire.

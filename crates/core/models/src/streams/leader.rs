@@ -7,7 +7,7 @@ use quorate_store::Store;
 
 use super::reclaim::ReclaimSweep;
 use super::subscriptions::SubscriptionCommand;
-use super::tables::STREAMS;
+use super::tables::STREAMS_RECLAIMABLE;
 use super::{Command, Streams, StreamsResult, UploadCommand, encode};
 use crate::expiry_clock::ExpiryClock;
 use crate::{LeaderState, NoQuery};
@@ -18,6 +18,8 @@ pub struct StreamsLeaderState {
     subscriptions: ExpiryClock,
     uploads: ExpiryClock,
     sweep: ReclaimSweep,
+    /// Whether the list of reclaimable streams was examined after the last command of this model.
+    is_reclaimable_checked: bool,
 }
 
 impl LeaderState<Streams> for StreamsLeaderState {
@@ -25,7 +27,10 @@ impl LeaderState<Streams> for StreamsLeaderState {
     type QueryResult = NoQuery;
 
     fn on_log_applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
-        if !self.subscriptions.has_started() && store.read().len(STREAMS) > 0 {
+        if self.sweep.next_deadline().is_none()
+            && !std::mem::replace(&mut self.is_reclaimable_checked, true)
+            && store.read().len(STREAMS_RECLAIMABLE) > 0
+        {
             self.sweep.request_sweep(now);
         }
         self.subscriptions.on_entry_applied(time, now);
@@ -48,6 +53,7 @@ impl LeaderState<Streams> for StreamsLeaderState {
         if matches!(command, Command::Upload(UploadCommand::Expire)) {
             self.uploads.on_expiry_applied(time, now);
         }
+        self.is_reclaimable_checked = false;
         self.sweep.on_command_applied(command, result, term, now);
     }
 

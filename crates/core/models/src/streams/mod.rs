@@ -3,9 +3,8 @@
 //! Each event has a global position and a revision within its stream. It may also appear in *virtual streams*
 //! (by category, by event type and so on). These hold no events of their own, so no event is stored twice.
 //!
-//! There is no index from revision to position. Instead, each event links to its predecessor in the stream
-//! and to one earlier event, so any event can be reached from the last one in O(log n) steps (`chain`).
-//! Events are stored in arrival order in a paged table. Only one row per stream stays in memory.
+//! Events are stored in arrival order, each stream has a row (`catalog`), and an index leads from a stream's
+//! revisions to positions (`index`). All three are paged, so their size is limited by the disk alone.
 //!
 //! Persistent subscriptions, which share a stream among competing consumers, are in [`subscriptions`].
 //!
@@ -18,9 +17,10 @@
 //! - A repeated append is recognized by its event IDs, so clients can retry safely.
 
 mod append;
-mod chain;
+mod catalog;
 mod codec;
 mod command;
+mod index;
 mod leader;
 mod model;
 mod query;
@@ -32,6 +32,7 @@ mod uploads;
 
 pub use append::check_expected_state;
 pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
+pub use catalog::{stream, stream_key};
 pub use codec::{DecodeError, decode, encode, encode_authorized};
 pub use command::{
     AppendCommand, AppendPart, AppendRejection, BOOKMARK_BYTES_MAX, Command, EVENTS_PER_APPEND_MAX, EventId,
@@ -39,10 +40,12 @@ pub use command::{
     StreamWrite, StreamsImport, StreamsResult,
 };
 pub use model::Streams;
-pub use query::{EventBody, EventPage, StoredEvent, event, last_position, read_all, read_stream, stream};
+pub use query::{
+    EventBody, EventPage, StoredEvent, event, last_position, missing_event_leaves, read_all, read_stream,
+};
 pub use reclaim::{EVENTS_PER_COMMAND, STREAMS_PER_COMMAND};
 pub use rows::{EventRow, StreamRow};
-pub use uploads::{EventChunk, UploadCommand, UploadResult};
+pub use uploads::{CHUNKS_PER_UPLOAD_MAX, EventChunk, UploadCommand, UploadResult};
 
 /// The number of most recent events, across all streams, whose duplicates are detected by ID regardless of
 /// the expected revision.

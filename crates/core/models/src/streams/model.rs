@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use quorate_ids::LogIndex;
-use quorate_store::{MissingLeaf, Tables};
+use quorate_store::Tables;
 
-use super::append::{AppendValidation, Appender};
+use super::append::{AppendProgress, Appender};
+use super::catalog::MissingLeaves;
 use super::codec::{APPEND, AUTHORIZED, DecodeError, UPLOAD_EXPIRE, decode};
 use super::command::{Command, StreamsResult};
 use super::leader::StreamsLeaderState;
@@ -31,7 +32,7 @@ pub struct Streams {
 /// caches for it, so restarting after each missing leaf might never finish.
 #[derive(Debug, Default)]
 struct SuspendedWork {
-    validated: AppendValidation,
+    append: AppendProgress,
     search: Option<ReclaimSearch>,
 }
 
@@ -106,28 +107,11 @@ impl Model for Streams {
         self.deadlines.begin_step();
         let resumed = self.suspended.take().filter(|(index, _)| *index == timestamps.index);
         let mut progress = resumed.map(|(_, progress)| progress).unwrap_or_default();
-        let SuspendedWork { validated, search } = &mut progress;
-        let result = match command.without_auth() {
-            Command::Subscription(command) => Ok(StreamsResult::Subscription(
-                SubscriptionContext { tables, deadlines: &mut self.deadlines, timestamps }.apply(command),
-            )),
-            Command::Append(append) => Appender::new(tables, timestamps).append(append, validated),
-            Command::Tombstone { stream, expected, event } => {
-                Ok(Appender::new(tables, timestamps).tombstone(stream, *expected, event))
-            }
-            Command::Upload(upload) => self.uploads.apply(tables, upload, timestamps, validated),
-            Command::Import(import) => Ok(Appender::new(tables, timestamps).import(import)),
-            Command::Reclaim { term, from } if *term == timestamps.term => {
-                reclaim(tables, from, timestamps, search)
-            }
-            Command::Reclaim { .. } => Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: false }),
-            Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),
-        };
-        match result {
+        match self.try_apply(tables, command.without_auth(), timestamps, &mut progress) {
             Ok(result) => ApplyStep::Done(result),
-            Err(MissingLeaf(leaf)) => {
+            Err(MissingLeaves(leaves)) => {
                 self.suspended = Some((timestamps.index, progress));
-                ApplyStep::NeedBodies(vec![leaf])
+                ApplyStep::NeedBodies(leaves)
             }
         }
     }
@@ -145,5 +129,34 @@ impl Model for Streams {
 
     fn publish(&mut self, _: &StreamsResult, (): &()) -> bool {
         false
+    }
+}
+
+impl Streams {
+    /// Applies a command. If leaves must be loaded first, nothing is changed.
+    fn try_apply(
+        &mut self,
+        tables: &mut Tables,
+        command: &Command,
+        timestamps: &EntryTimestamps,
+        SuspendedWork { append: progress, search }: &mut SuspendedWork,
+    ) -> Result<StreamsResult, MissingLeaves> {
+        match command {
+            Command::Subscription(command) => Ok(StreamsResult::Subscription(
+                SubscriptionContext { tables, deadlines: &mut self.deadlines, timestamps }.apply(command)?,
+            )),
+            Command::Append(append) => Appender::new(tables, timestamps, &mut progress.loaded)
+                .append(append, &mut progress.validated),
+            Command::Tombstone { stream, expected, event } => {
+                Appender::new(tables, timestamps, &mut progress.loaded).tombstone(stream, *expected, event)
+            }
+            Command::Upload(upload) => self.uploads.apply(tables, upload, timestamps, progress),
+            Command::Import(import) => Appender::new(tables, timestamps, &mut progress.loaded).import(import),
+            Command::Reclaim { term, from } if *term == timestamps.term => {
+                Ok(reclaim(tables, from, timestamps, search)?)
+            }
+            Command::Reclaim { .. } => Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: false }),
+            Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),
+        }
     }
 }

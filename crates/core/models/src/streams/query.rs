@@ -1,7 +1,8 @@
 //! Reads of streams and events. If a required leaf is not in memory, these functions return its location as
 //! an error; see [`quorate_store::MissingLeaf`].
 
-use std::ops::ControlFlow;
+use std::collections::BTreeSet;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use quorate_codec::ByteReader;
@@ -9,8 +10,8 @@ use quorate_store::{BodyLocation, MissingLeaf, Tables};
 
 use super::append::decode_row;
 use super::append::meta;
-use super::chain::{jump_of, nearest_root};
-use super::rows::{EventRow, StreamRow};
+use super::index::{self, IndexEntry};
+use super::rows::{EventRow, Retention, StreamRow};
 use super::tables::EVENTS;
 
 /// A readable event and the location of its content.
@@ -27,6 +28,12 @@ pub struct StoredEvent {
 }
 
 impl StoredEvent {
+    /// Returns the size of the body and its chunks.
+    #[must_use]
+    pub fn content_bytes(&self) -> usize {
+        std::iter::once(&self.body).chain(&self.chunks).map(|location| location.len as usize).sum()
+    }
+
     fn new(
         tables: &Tables,
         position: u64,
@@ -60,12 +67,6 @@ impl EventBody {
     }
 }
 
-/// Returns the stream or virtual stream with this name.
-#[must_use]
-pub fn stream(tables: &Tables, name: &[u8]) -> Option<StreamRow> {
-    super::append::stream(tables, name)
-}
-
 pub(super) fn last_revision(row: Option<&StreamRow>) -> Option<u64> {
     row?.count.checked_sub(1)
 }
@@ -76,38 +77,49 @@ pub fn last_position(tables: &Tables) -> u64 {
     meta(tables).position
 }
 
-/// Returns the row of an event, and the location of its body unless that was reclaimed.
-fn row_at(tables: &Tables, position: u64) -> Result<Option<(EventRow, Option<BodyLocation>)>, MissingLeaf> {
-    let entry = tables.get_row(EVENTS, &position.to_be_bytes())?;
-    Ok(entry.map(|entry| (decode_row::<EventRow>(&entry.row), entry.body)))
+/// Returns the row of an event, even if it was reclaimed.
+pub(super) fn event_row(tables: &Tables, position: u64) -> Result<Option<EventRow>, MissingLeaf> {
+    Ok(tables.get_row(EVENTS, &position.to_be_bytes())?.map(|entry| decode_row(&entry.row)))
+}
+
+/// Returns the event at a position if it has a body, which may have been reduced to the stream name.
+fn event_with_body(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, MissingLeaf> {
+    let Some(entry) = tables.get_row(EVENTS, &position.to_be_bytes())? else { return Ok(None) };
+    let row: EventRow = decode_row(&entry.row);
+    entry.body.map(|body| StoredEvent::new(tables, position, row.revision, row, body)).transpose()
 }
 
 /// Returns the event at a position.
 pub fn event(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, MissingLeaf> {
-    let Some((mut row, Some(body))) = row_at(tables, position)? else { return Ok(None) };
-    (!row.take_reclaimed()).then(|| StoredEvent::new(tables, position, row.revision(), row, body)).transpose()
+    Ok(event_with_body(tables, position)?.filter(|event| event.row.retention != Retention::ReducedToName))
 }
 
-/// Returns the position and row of the event with this revision in the stream.
-pub(super) fn find_by_revision(
+/// Returns the revisions that a read of `max` events covers, except those that are known to be reclaimed.
+fn revisions_to_read(stream: &StreamRow, revision: u64, max: u64, backwards: bool) -> Range<u64> {
+    if revision >= stream.count {
+        return 0..0;
+    }
+    let (start, end) = if backwards {
+        ((revision + 1).saturating_sub(max), revision + 1)
+    } else {
+        (revision, revision.saturating_add(max).min(stream.count))
+    };
+    start.max(stream.reclaimed_before)..end
+}
+
+/// Returns the leaves of event rows that [`read_stream`] needs for the same arguments and that are not in
+/// memory, so that the caller can load them concurrently.
+pub fn missing_event_leaves(
     tables: &Tables,
     stream: &StreamRow,
     revision: u64,
-) -> Result<Option<(u64, EventRow)>, MissingLeaf> {
-    let Some((mut current, mut position)) = nearest_root(stream.count, &stream.roots, revision) else {
-        return Ok(None);
-    };
-    loop {
-        let Some((row, _)) = row_at(tables, position)? else { return Ok(None) };
-        if current == revision {
-            return Ok(Some((position, row)));
-        }
-        let Some(link) = row.link_in(stream.number) else { return Ok(None) };
-        (current, position) = match jump_of(current).filter(|to| *to >= revision) {
-            Some(to) => (to, link.jump),
-            None => (current - 1, link.previous),
-        };
-    }
+    max: u64,
+    backwards: bool,
+) -> Result<BTreeSet<BodyLocation>, MissingLeaf> {
+    let entries = index::lookup(tables, stream, revisions_to_read(stream, revision, max, backwards))?;
+    let missing =
+        entries.iter().filter_map(|entry| tables.get_row(EVENTS, &entry.position.to_be_bytes()).err());
+    Ok(missing.map(|MissingLeaf(leaf)| leaf).collect())
 }
 
 /// Reads `max` revisions of a stream or virtual stream, forward or backward from `revision`. Reclaimed events
@@ -120,29 +132,14 @@ pub fn read_stream(
     max: u64,
     backwards: bool,
 ) -> Result<Vec<StoredEvent>, MissingLeaf> {
-    let mut events = Vec::new();
-    if max == 0 || revision >= stream.count {
-        return Ok(events);
+    let entries = index::lookup(tables, stream, revisions_to_read(stream, revision, max, backwards))?;
+    let mut events = Vec::with_capacity(entries.len());
+    for IndexEntry { revision, position } in entries {
+        let stored =
+            if stream.is_virtual { event_with_body(tables, position)? } else { event(tables, position)? };
+        events.extend(stored.map(|stored| StoredEvent { revision, ..stored }));
     }
-    // Events link only backward, so always start at the last one.
-    let (first, last) = if backwards {
-        (revision.saturating_sub(max - 1), revision)
-    } else {
-        (revision, revision.saturating_add(max - 1).min(stream.count - 1))
-    };
-    let Some((mut position, _)) = find_by_revision(tables, stream, last)? else { return Ok(events) };
-    for current in (first..=last).rev() {
-        let Some((mut row, body)) = row_at(tables, position)? else { break };
-        let Some(link) = row.link_in(stream.number) else { break };
-        let before = link.previous;
-        // A reclaimed first event is still visible in virtual streams.
-        let is_reclaimed = row.take_reclaimed() && !stream.is_virtual;
-        if let Some(body) = body.filter(|_| !is_reclaimed) {
-            events.push(StoredEvent::new(tables, position, current, row, body)?);
-        }
-        position = before;
-    }
-    if !backwards {
+    if backwards {
         events.reverse();
     }
     Ok(events)
@@ -177,8 +174,8 @@ pub fn read_all(
         let position = u64::from_be_bytes(key.try_into().expect("an event's key is its position"));
         rows += 1;
         if let Some(body) = entry.body {
-            let mut row: EventRow = decode_row(entry.row);
-            if !row.take_reclaimed() {
+            let row: EventRow = decode_row(entry.row);
+            if row.retention != Retention::ReducedToName {
                 events.push(StoredEvent::new(tables, position, row.revision(), row, body));
             }
         }

@@ -1,13 +1,13 @@
 //! Reclaims the space of events that can no longer be read, because their stream is deleted or they exceed
 //! its maximum count or age.
 //!
-//! Only an event's content is freed. Its row remains, because other events link through it and it is needed
-//! to detect duplicate appends. A stream's first event also keeps the stream name, for the virtual streams
-//! that list streams. The leader proposes one command per batch of streams and events, with pauses, until it
-//! has visited them all.
+//! Only an event's content is freed. Its row and its index entry remain, because they are needed to detect
+//! duplicate appends. A stream's first event also keeps the stream name, for the virtual streams that list
+//! streams. The leader proposes one command per batch of streams and events, with pauses, until it has visited
+//! all streams in [`STREAMS_RECLAIMABLE`]. The other streams cost a sweep nothing.
 //!
 //! Invariant: a reclaimed event never becomes readable again, whatever the stream's metadata is later changed
-//! to ([`reclaimed_before`]).
+//! to.
 
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
@@ -16,26 +16,23 @@ use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
 use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
-use super::append::{body_prefix, decode_row, encode_row};
+use super::append::{body_prefix, encode_row};
+use super::catalog::{put_stream, reclaimable_name, stream, stream_key};
 use super::command::{Command, StreamsResult};
-use super::query::{StoredEvent, find_by_revision, read_stream};
-use super::rows::StreamRow;
-use super::tables::{EVENTS, STREAMS, STREAMS_FREED};
+use super::index;
+use super::query::{StoredEvent, event_row, read_stream};
+use super::rows::{Retention, StreamRow};
+use super::tables::{EVENTS, STREAMS_RECLAIMABLE};
 use super::uploads::{UploadCommand, remove_chunks};
 use crate::EntryTimestamps;
 use crate::mutants::planted;
 
-/// The maximum number of streams that one command visits.
-pub const STREAMS_PER_COMMAND: usize = 1000;
+/// The maximum number of streams that one command visits. Each may require leaves to be read from disk.
+pub const STREAMS_PER_COMMAND: usize = 128;
 /// The maximum number of events that one command reclaims. Each may require a leaf to be read from disk.
 pub const EVENTS_PER_COMMAND: u64 = 64;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
-
-/// Returns the revision below which the stream's events have been reclaimed.
-pub(super) fn reclaimed_before(tables: &Tables, stream: &[u8]) -> u64 {
-    tables.get(STREAMS_FREED, stream).map_or(0, |entry| decode_row(entry.row))
-}
 
 /// The revisions of one stream that are to be reclaimed.
 #[derive(Debug)]
@@ -49,8 +46,8 @@ struct ReclaimRange {
 /// change while leaves are being loaded.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimSearch {
-    /// The streams with limits that have yet to be examined.
-    limited: VecDeque<(Bytes, StreamRow)>,
+    /// The names of the streams that have yet to be examined.
+    candidates: VecDeque<Bytes>,
     ranges: Vec<ReclaimRange>,
     events: u64,
     expires: bool,
@@ -58,47 +55,40 @@ pub(super) struct ReclaimSearch {
 }
 
 impl ReclaimSearch {
-    fn begin(tables: &Tables, from: &[u8]) -> Self {
-        let (mut search, mut visited) = (Self::default(), 0);
-        tables.scan(STREAMS, from, None, &mut |key, entry| {
-            if visited == STREAMS_PER_COMMAND {
+    fn begin(tables: &Tables, from: &[u8]) -> Result<Self, MissingLeaf> {
+        let mut search = Self::default();
+        tables.walk(STREAMS_RECLAIMABLE, (from, None), false, &mut |key, entry| {
+            if search.candidates.len() == STREAMS_PER_COMMAND {
                 search.next = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
-            visited += 1;
-            let row: StreamRow = decode_row(entry.row);
-            if !row.is_virtual && row.count > 0 && row.hides_events() {
-                search.limited.push_back((Bytes::copy_from_slice(key), row));
-            }
+            search.candidates.push_back(reclaimable_name(key, entry.row));
             ControlFlow::Continue(())
-        });
-        search
+        })?;
+        Ok(search)
     }
 
     fn advance(&mut self, tables: &Tables, timestamps: &EntryTimestamps) -> Result<(), MissingLeaf> {
-        while let Some((stream, row)) = self.limited.front() {
+        while let Some(name) = self.candidates.front() {
+            let row = stream(tables, name)?.expect("a reclaimable stream has a row");
             self.expires |= row.limits.expires_events();
-            let from = reclaimed_before(tables, stream);
-            let end_revision = hidden_until(tables, row, from, EVENTS_PER_COMMAND - self.events, timestamps)?;
+            let from = row.reclaimed_before;
+            let end_revision = hidden_until(tables, &row, EVENTS_PER_COMMAND - self.events, timestamps)?;
             if end_revision > from {
-                self.ranges.push(ReclaimRange {
-                    stream: stream.clone(),
-                    row: row.clone(),
-                    revisions: from..end_revision,
-                });
+                self.ranges.push(ReclaimRange { stream: name.clone(), row, revisions: from..end_revision });
                 self.events += end_revision - from;
             }
             if self.events == EVENTS_PER_COMMAND {
-                self.next = Some(stream.clone());
-                self.limited.clear();
+                self.next = Some(Bytes::copy_from_slice(&stream_key(name)));
+                self.candidates.clear();
             }
-            self.limited.pop_front();
+            self.candidates.pop_front();
         }
         Ok(())
     }
 }
 
-/// Reclaims events in the streams starting at the name `from`. If a leaf must be loaded first, nothing is
+/// Reclaims events in the streams starting at the key `from`. If a leaf must be loaded first, nothing is
 /// changed and the next attempt resumes from `search`.
 pub(super) fn reclaim(
     tables: &mut Tables,
@@ -109,7 +99,10 @@ pub(super) fn reclaim(
     if timestamps.wall_time.0 < super::import_progress(tables).awaited_until {
         return Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: true });
     }
-    let search = search.get_or_insert_with(|| ReclaimSearch::begin(tables, from));
+    let search = match search {
+        Some(search) => search,
+        None => search.insert(ReclaimSearch::begin(tables, from)?),
+    };
     search.advance(tables, timestamps)?;
     let events_of = |ReclaimRange { row, revisions, .. }: &ReclaimRange| {
         read_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
@@ -123,20 +116,22 @@ pub(super) fn reclaim(
     Ok(StreamsResult::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
 }
 
-/// Returns the first revision at or after `from` that is readable or beyond this command's event budget.
+/// Returns the first revision that is not reclaimed yet and is readable or beyond this command's event budget.
 fn hidden_until(
     tables: &Tables,
     row: &StreamRow,
-    from: u64,
     events_max: u64,
     timestamps: &EntryTimestamps,
 ) -> Result<u64, MissingLeaf> {
+    let from = row.reclaimed_before;
     let end = row.count.min(from + events_max);
-    let hidden = if row.is_tombstoned { row.count } else { row.visible().start };
-    let mut end_revision = (hidden + u64::from(planted!(ReclaimTooMuch))).clamp(from, end.max(from));
+    let mut end_revision = (row.hidden_before() + u64::from(planted!(ReclaimTooMuch))).clamp(from, end);
     let age = row.limits.max_age_secs.saturating_mul(NANOS_PER_SECOND);
-    while age > 0 && end_revision < end {
-        let Some((_, event)) = find_by_revision(tables, row, end_revision)? else { break };
+    if age == 0 {
+        return Ok(end_revision);
+    }
+    for entry in index::lookup(tables, row, end_revision..end)? {
+        let Some(event) = event_row(tables, entry.position)? else { break };
         if event.created.saturating_add(age) >= timestamps.wall_time.0 {
             break;
         }
@@ -146,25 +141,25 @@ fn hidden_until(
 }
 
 fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) {
-    let ReclaimRange { stream, mut row, revisions: Range { end: end_revision, .. } } = range;
+    let ReclaimRange { stream, row, revisions: Range { end: end_revision, .. } } = range;
     for StoredEvent { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {
             let chunks = uploaded.chunks(tables).expect("the chunks were loaded together with the event");
             remove_chunks(tables, chunks);
         }
-        let name = (event.revision() == 0 && event.links.len() > 1).then(|| {
-            event.mark_reclaimed();
+        let name = (event.retention == Retention::Name).then(|| {
+            event.retention = Retention::ReducedToName;
             tables.append(RecordOwners { first: (EVENTS, &key), second: None }, &[&body_prefix(&stream)])
         });
         tables.put(EVENTS, &key, &encode_row(&event), name);
         tables.retire(body);
     }
-    tables.put(STREAMS_FREED, &stream, &encode_row(&end_revision), None);
-    if !row.is_tombstoned && row.limits.truncate_before < end_revision {
-        row.limits.truncate_before = end_revision;
-        tables.put(STREAMS, &stream, &encode_row(&row), None);
+    let mut updated = StreamRow { reclaimed_before: end_revision, ..row.clone() };
+    if !row.is_tombstoned {
+        updated.limits.truncate_before = row.limits.truncate_before.max(end_revision);
     }
+    put_stream(tables, &stream, Some(&row), &updated);
 }
 
 /// The leader's schedule for reclaim commands.
@@ -224,8 +219,7 @@ impl ReclaimSweep {
                 Command::Append(append) | Command::Upload(UploadCommand::Append { append, .. }),
                 StreamsResult::Done { .. },
             ) => {
-                // If no sweep is scheduled, no stream has limits under which new events could displace old
-                // ones.
+                // If no sweep is scheduled, the leader starts one as soon as any stream is reclaimable.
                 if self.due_at.is_some() && !self.is_running {
                     self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
                     self.bytes += append.record_bytes() as u64;

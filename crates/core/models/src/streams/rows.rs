@@ -2,9 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::DELETED;
 use super::command::{EventId, StreamLimits};
+use super::index::Positions;
 use super::uploads::UploadRef;
-use super::{DELETED, chain};
 
 /// The counters shared by all streams.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +24,10 @@ pub struct StreamRow {
     pub(super) number: u64,
     /// The number of events that the stream has ever had. All of its revisions are less than this.
     pub count: u64,
-    /// The positions of the tree roots; see [`chain`].
-    pub(super) roots: Vec<u64>,
+    /// The positions of the newest events, which are not in a block of the index yet.
+    pub(super) tail: Positions,
+    /// The revision below which the events have been reclaimed.
+    pub(super) reclaimed_before: u64,
     /// Whether this is a virtual stream, which gives its own revisions to events of other streams.
     pub is_virtual: bool,
     /// Whether the stream is permanently deleted.
@@ -39,9 +42,15 @@ impl StreamRow {
         self.limits.truncate_before == DELETED
     }
 
-    /// Returns whether some of the stream's events are or will become unreadable.
-    pub(super) fn hides_events(&self) -> bool {
-        self.is_tombstoned || self.limits != StreamLimits::default()
+    /// Returns the revision below which no event is readable, ignoring the maximum age.
+    pub(super) fn hidden_before(&self) -> u64 {
+        if self.is_tombstoned { self.count } else { self.visible().start }
+    }
+
+    /// Returns whether the stream has events that can be reclaimed now, or once enough time has passed.
+    pub(super) fn is_reclaimable(&self) -> bool {
+        let end = if self.limits.max_age_secs > 0 { self.count } else { self.hidden_before() };
+        !self.is_virtual && self.reclaimed_before < end
     }
 
     /// Returns the readable revisions, ignoring the maximum age.
@@ -51,30 +60,7 @@ impl StreamRow {
         let first = self.limits.truncate_before.max(self.count.saturating_sub(retained));
         first.min(self.count)..self.count
     }
-
-    pub(super) fn push(&mut self, position: u64) -> StreamLink {
-        let previous = self.roots.first().copied().unwrap_or(0);
-        let jump = chain::push(self.count, &mut self.roots, position);
-        let link = StreamLink { stream: self.number, revision: self.count, previous, jump };
-        self.count += 1;
-        link
-    }
 }
-
-/// An event's revision and links in one stream or virtual stream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct StreamLink {
-    pub stream: u64,
-    pub revision: u64,
-    /// The position of the previous event in that stream, or 0 for none.
-    pub previous: u64,
-    /// The position of the jump target; see [`chain`].
-    pub jump: u64,
-}
-
-/// A flag in [`EventRow::created`]: the event's content was reclaimed, and its body contains only the stream
-/// name.
-const RECLAIMED_FLAG: u64 = 1 << 63;
 
 /// The row of an event, without its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,8 +68,8 @@ pub struct EventRow {
     pub id: EventId,
     /// Wall clock time in nanoseconds since the Unix epoch.
     pub created: u64,
-    /// The links in the event's own stream, followed by those in its virtual streams.
-    pub(super) links: Vec<StreamLink>,
+    pub(super) revision: u64,
+    pub(super) retention: Retention,
     /// Set if the payload was uploaded in chunks.
     pub(super) uploaded: Option<UploadRef>,
 }
@@ -92,23 +78,20 @@ impl EventRow {
     /// Returns the event's revision in its own stream.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.links[0].revision
+        self.revision
     }
+}
 
-    pub(super) fn mark_reclaimed(&mut self) {
-        self.created |= RECLAIMED_FLAG;
-    }
-
-    /// Returns whether the content was reclaimed, and clears that flag.
-    pub(super) fn take_reclaimed(&mut self) -> bool {
-        let is_reclaimed = self.created & RECLAIMED_FLAG != 0;
-        self.created &= !RECLAIMED_FLAG;
-        is_reclaimed
-    }
-
-    pub(super) fn link_in(&self, stream: u64) -> Option<&StreamLink> {
-        self.links.iter().find(|link| link.stream == stream)
-    }
+/// What remains of an event's body when the event is reclaimed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Retention {
+    /// Nothing remains.
+    #[default]
+    Nothing,
+    /// The stream name will remain, because this is a stream's first event and virtual streams list it.
+    Name,
+    /// The event was reclaimed, and its body contains only the stream name.
+    ReducedToName,
 }
 
 /// The revision and position of a recent event, stored by stream and event ID.

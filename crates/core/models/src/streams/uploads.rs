@@ -18,15 +18,22 @@ use quorate_ids::{ClusterTime, LogIndex};
 use quorate_store::{BodyLocation, MissingLeaf, RecordOwners, Tables};
 use serde::{Deserialize, Serialize};
 
-use super::append::{AppendValidation, Appender, decode_row, encode_row, meta};
+use super::append::{AppendProgress, Appender, decode_row, encode_row, meta};
+use super::catalog::MissingLeaves;
 use super::tables::{EVENTS_CHUNKS, UPLOADS};
 use super::{AppendCommand, StreamsResult};
 use crate::EntryTimestamps;
 use crate::mutants::planted;
-use crate::staged::{BLOBS_MAX, COMMAND_BYTES_MAX, IDLE_TIMEOUT_NANOS, STAGED_BYTES_MAX};
+use crate::staged::{BLOBS_MAX, CHUNK_BYTES, COMMAND_BYTES_MAX, IDLE_TIMEOUT_NANOS, STAGED_BYTES_MAX};
 
 /// The maximum number of chunks in one command, however small they are, because each needs a row.
 const CHUNKS_PER_COMMAND_MAX: usize = 256;
+/// The maximum number of chunks in one upload, which bounds the work of discarding it.
+pub const CHUNKS_PER_UPLOAD_MAX: usize = 16_384;
+
+// The largest append fits: each event needs one chunk more than its size alone would.
+const _: () =
+    assert!(super::EVENTS_PER_APPEND_MAX + COMMAND_BYTES_MAX / CHUNK_BYTES <= CHUNKS_PER_UPLOAD_MAX);
 
 /// A step in uploading the content of a large append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,6 +171,7 @@ pub(super) fn remove_chunks(tables: &mut Tables, chunks: Vec<(ChunkKey, BodyLoca
 struct OpenUpload {
     reserved_bytes: u64,
     stored_bytes: u64,
+    stored_chunks: usize,
     /// The cluster time from which the upload may be expired.
     expires_at: u64,
 }
@@ -193,15 +201,15 @@ impl OpenUploads {
         tables: &mut Tables,
         command: &UploadCommand,
         timestamps: &EntryTimestamps,
-        validated: &mut AppendValidation,
-    ) -> Result<StreamsResult, MissingLeaf> {
+        progress: &mut AppendProgress,
+    ) -> Result<StreamsResult, MissingLeaves> {
         let expires_at = timestamps.cluster_time.0.saturating_add(IDLE_TIMEOUT_NANOS);
         Ok(StreamsResult::Upload(match command {
             UploadCommand::Begin { bytes } if self.has_capacity(*bytes) => {
                 self.save(
                     tables,
                     timestamps.index,
-                    OpenUpload { reserved_bytes: *bytes, stored_bytes: 0, expires_at },
+                    OpenUpload { reserved_bytes: *bytes, stored_bytes: 0, stored_chunks: 0, expires_at },
                 );
                 UploadResult::Begun(timestamps.index)
             }
@@ -210,7 +218,7 @@ impl OpenUploads {
                 self.store_chunks(tables, *upload, chunks, expires_at)?
             }
             UploadCommand::Append { upload, append } => {
-                return self.append(tables, *upload, append, timestamps, validated);
+                return self.append(tables, *upload, append, timestamps, progress);
             }
             UploadCommand::Expire => {
                 if let Some((&upload_id, _)) =
@@ -244,14 +252,15 @@ impl OpenUploads {
             }
         }
         let stored_bytes = open.stored_bytes + new.values().map(|bytes| bytes.len() as u64).sum::<u64>();
-        if stored_bytes > open.reserved_bytes {
+        let stored_chunks = open.stored_chunks + new.len();
+        if stored_bytes > open.reserved_bytes || stored_chunks > CHUNKS_PER_UPLOAD_MAX {
             return Ok(UploadResult::Lost);
         }
         for (key, bytes) in new {
             let body = tables.append(RecordOwners { first: (EVENTS_CHUNKS, &key), second: None }, &[bytes]);
             tables.put(EVENTS_CHUNKS, &key, &crc32c::crc32c(bytes).to_le_bytes(), Some(body));
         }
-        self.save(tables, upload_id, OpenUpload { stored_bytes, expires_at, ..open });
+        self.save(tables, upload_id, OpenUpload { stored_bytes, stored_chunks, expires_at, ..open });
         Ok(UploadResult::Stored)
     }
 
@@ -261,12 +270,13 @@ impl OpenUploads {
         upload_id: LogIndex,
         append: &AppendCommand,
         timestamps: &EntryTimestamps,
-        validated: &mut AppendValidation,
-    ) -> Result<StreamsResult, MissingLeaf> {
+        progress: &mut AppendProgress,
+    ) -> Result<StreamsResult, MissingLeaves> {
         let Some(open) = self.0.get(&upload_id) else { return Ok(StreamsResult::Upload(UploadResult::Lost)) };
         let before = meta(tables).position;
         let result = if open.stored_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
-            Appender::new(tables, timestamps).with_upload(upload_id).append(append, validated)?
+            let AppendProgress { loaded, validated } = progress;
+            Appender::new(tables, timestamps, loaded).with_upload(upload_id).append(append, validated)?
         } else {
             StreamsResult::Upload(UploadResult::Lost)
         };

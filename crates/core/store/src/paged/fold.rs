@@ -69,7 +69,8 @@ impl Store {
             let plan = {
                 let tables = self.read();
                 let config = &tables.config;
-                if tables.paged.is_empty() || tables.pending_bytes() <= config.pending_bytes_max / 2 {
+                let threshold = if config.folds_eagerly { 0 } else { config.pending_bytes_max / 2 };
+                if tables.paged.is_empty() || tables.pending_bytes() <= threshold {
                     return Ok(FoldStep::Idle);
                 }
                 if tables.memtable_capacity_left() < config.memtable_bytes_max / 2 {

@@ -233,6 +233,24 @@ impl Tables {
         paged.absent.clear();
     }
 
+    /// Sets or removes a row of a paged table without reading its leaf. `old` must be the key's current row,
+    /// or `None` if it has none; otherwise the table's hash is wrong and the next fold panics. Neither row
+    /// may have a body.
+    pub fn replace(&mut self, table: TableId, key: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) {
+        let row = new.unwrap_or_default();
+        assert!(key.len() <= PAGED_KEY_BYTES_MAX && row.len() <= ROW_BYTES_MAX, "key or row is too long");
+        self.meter.count_row_write(table, key.len() + row.len());
+        self.record_paged_counters(table);
+        // A row that exists and is not pending is in a leaf.
+        if let Some(old) = old.filter(|_| !self.is_pending(table, key)) {
+            self.set_superseded(table, key, Some(row_hash(key, old)));
+        }
+        match new {
+            Some(row) => self.set_pending(table, key, row, None),
+            None => drop(self.unset_pending(table, key)),
+        }
+    }
+
     pub(crate) fn put_paged(
         &mut self,
         table: TableId,

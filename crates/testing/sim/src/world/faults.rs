@@ -30,6 +30,8 @@ impl World {
             ..quorate_consensus::Config::new(self.id_of(member), self.rng.draw())
         };
         let election_timeout_nanos = settings.tick_nanos * settings.election_ticks as u64;
+        // With these seeds, commands find the rows of paged tables in leaves on disk.
+        let is_paging = self.options.seed % 16 == 15;
         OpenConfig {
             wal: quorate_wal::Config {
                 segment_size_bytes: settings.wal_segment_bytes,
@@ -43,6 +45,8 @@ impl World {
                 body_cache_bytes: settings.body_cache_bytes,
                 // With a limit of one run, checkpoints have to merge runs themselves.
                 runs_max: if self.options.seed % 18 == 7 { 1 } else { 16 },
+                folds_eagerly: is_paging,
+                leaf_cache_bytes: if is_paging { 0 } else { 32 << 20 },
                 ..quorate_store::StoreConfig::default()
             },
             consensus,

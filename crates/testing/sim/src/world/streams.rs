@@ -34,18 +34,19 @@ impl World {
                 (store.read().len(streams::tables::EVENTS_CHUNKS), self.oracle.streams.chunk_count());
             ensure!(chunks == expected, "member {member} stores {chunks} event chunks, expected {expected}");
             for (name, expected) in &self.oracle.streams.streams {
-                let Some(row) = streams::stream(&store.read(), name) else {
-                    ensure!(false, "member {member} has no stream {name:?}");
-                    continue;
-                };
                 let actual = query_loading_leaves(store, |tables| {
-                    streams::read_stream(tables, &row, 0, u64::MAX, false)
+                    let row = streams::stream(tables, name)?;
+                    row.map(|row| streams::read_stream(tables, &row, 0, u64::MAX, false)).transpose()
                 });
                 let Some(actual) = actual else {
                     ensure!(
                         node.is_corrupted || node.has_io_errors,
                         "member {member} cannot read stream {name:?}"
                     );
+                    continue;
+                };
+                let Some(actual) = actual else {
+                    ensure!(false, "member {member} has no stream {name:?}");
                     continue;
                 };
                 for event in &actual {
@@ -66,6 +67,33 @@ impl World {
                      implies\n  {retained:?}",
                 );
             }
+            self.check_virtual_streams(member, store)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that each revision of a virtual stream that is still readable leads to the right event.
+    fn check_virtual_streams(&self, member: usize, store: &Store) -> CheckResult {
+        let node = &self.nodes[member];
+        for (name, expected) in &self.oracle.streams.virtual_streams {
+            let actual = query_loading_leaves(store, |tables| {
+                let row = streams::stream(tables, name)?.unwrap_or_default();
+                let mut unreclaimed = Vec::new();
+                for &position in expected {
+                    unreclaimed.extend(streams::event(tables, position)?.map(|event| event.position));
+                }
+                let events = streams::read_stream(tables, &row, 0, u64::MAX, false)?;
+                let has_all = unreclaimed
+                    .iter()
+                    .all(|position| events.binary_search_by_key(position, |event| event.position).is_ok());
+                let is_numbered =
+                    events.iter().all(|event| expected.get(event.revision as usize) == Some(&event.position));
+                Ok(row.count == expected.len() as u64 && has_all && is_numbered)
+            });
+            ensure!(
+                actual.unwrap_or(node.is_corrupted || node.has_io_errors),
+                "the virtual stream {name:?} on member {member} is unreadable or differs from the log"
+            );
         }
         Ok(())
     }

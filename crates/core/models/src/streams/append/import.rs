@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Appender, decode_row, encode_row};
 use crate::mutants::planted;
-use crate::streams::chain::absent_roots;
-use crate::streams::tables::{STREAMS_FREED, STREAMS_META};
+use crate::streams::catalog::MissingLeaves;
+use crate::streams::index;
+use crate::streams::tables::STREAMS_META;
 use crate::streams::{AppendPart, AppendRejection, ImportedEvent, StreamsImport, StreamsResult, TOMBSTONE};
 
 const KEY: &[u8] = b"import";
@@ -37,7 +38,18 @@ pub fn import_progress(tables: &Tables) -> ImportProgress {
 }
 
 impl Appender<'_> {
-    pub fn import(mut self, import: &StreamsImport) -> StreamsResult {
+    pub fn import(self, import: &StreamsImport) -> Result<StreamsResult, MissingLeaves> {
+        let names = import.events.iter().flat_map(|imported| {
+            std::iter::once(&imported.stream)
+                .chain(imported.metadata_for.as_ref().map(|update| &update.stream))
+                .chain(&imported.event.virtual_streams)
+                .chain(&imported.virtual_streams_if_new)
+        });
+        self.loaded.load(self.tables, names)?;
+        Ok(self.import_loaded(import))
+    }
+
+    fn import_loaded(mut self, import: &StreamsImport) -> StreamsResult {
         let number = import_progress(self.tables).number;
         if import.number != number && !planted!(ImportOutOfTurn) {
             return StreamsResult::Rejected {
@@ -62,7 +74,7 @@ impl Appender<'_> {
     }
 
     fn project_imported(&mut self, imported: &ImportedEvent) -> Result<(), AppendRejection> {
-        let mut row = self.row(&imported.stream).unwrap_or_default();
+        let mut row = self.row(&imported.stream).cloned().unwrap_or_default();
         if row.is_tombstoned {
             return Err(AppendRejection::Tombstoned);
         }
@@ -87,9 +99,10 @@ impl Appender<'_> {
             row.limits.truncate_before = *revision;
         }
         if *revision > row.count {
-            (row.count, row.roots) = (*revision, absent_roots(*revision));
+            row.reclaimed_before = *revision;
             row.limits.truncate_before = row.limits.truncate_before.max(*revision);
-            self.tables.put(STREAMS_FREED, stream, &encode_row(revision), None);
+            let row = self.streams.get_mut(stream).expect("the entry was just created");
+            index::skip_to(self.tables, row, *revision);
         }
         self.push(stream, event, if is_first { &imported.virtual_streams_if_new } else { &[] });
         self.apply_metadata(imported.metadata_for.as_ref());

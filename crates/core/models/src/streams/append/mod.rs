@@ -10,14 +10,15 @@ use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
+use super::catalog::{LoadedStreams, MissingLeaves, put_stream};
 use super::command::{
     AppendCommand, AppendPart, AppendRejection, ExpectedState, LimitsUpdate, NewEvent, StreamLimits,
     StreamWrite, StreamsResult,
 };
-use super::query::{find_by_revision, last_revision};
-use super::reclaim::reclaimed_before;
-use super::rows::{EventRow, RecentEvent, StreamLink, StreamRow, StreamsMeta};
-use super::tables::{EVENTS, EVENTS_RECENT, STREAMS, STREAMS_META};
+use super::index;
+use super::query::{event_row, last_revision};
+use super::rows::{EventRow, RecentEvent, Retention, StreamRow, StreamsMeta};
+use super::tables::{EVENTS, EVENTS_RECENT, STREAMS_META};
 use super::uploads::UploadRef;
 use super::{RECENT_EVENTS, TOMBSTONE};
 use crate::EntryTimestamps;
@@ -38,7 +39,14 @@ struct DuplicateWrite {
     position: u64,
 }
 
-/// The progress of validating an append, preserved while a leaf is loaded.
+/// The progress of an append that has changed nothing yet, preserved while leaves are loaded.
+#[derive(Debug, Default)]
+pub(super) struct AppendProgress {
+    pub loaded: LoadedStreams,
+    pub validated: AppendValidation,
+}
+
+/// The progress of validating an append.
 #[derive(Debug, Default)]
 pub(super) struct AppendValidation {
     checks: usize,
@@ -100,25 +108,31 @@ pub(super) fn put_meta(tables: &mut Tables, meta: &StreamsMeta) {
     tables.put(STREAMS_META, b"", &encode_row(meta), None);
 }
 
-pub(super) fn stream(tables: &Tables, name: &[u8]) -> Option<StreamRow> {
-    tables.get(STREAMS, name).map(|entry| decode_row(entry.row))
-}
-
 /// The state of one append while it is applied, including the updated stream rows.
 pub(super) struct Appender<'a> {
     tables: &'a mut Tables,
     /// The creation time of the events being written.
     created: u64,
     meta: StreamsMeta,
+    /// The stream rows as they are stored.
+    loaded: &'a mut LoadedStreams,
+    /// The stream rows that the command has changed.
     streams: BTreeMap<Bytes, StreamRow>,
     /// The upload reference of the next event to be written.
     uploaded: Option<UploadRef>,
 }
 
 impl<'a> Appender<'a> {
-    pub fn new(tables: &'a mut Tables, timestamps: &EntryTimestamps) -> Self {
+    pub fn new(tables: &'a mut Tables, timestamps: &EntryTimestamps, loaded: &'a mut LoadedStreams) -> Self {
         let meta = meta(tables);
-        Self { tables, created: timestamps.wall_time.0, meta, streams: BTreeMap::new(), uploaded: None }
+        Self {
+            tables,
+            created: timestamps.wall_time.0,
+            meta,
+            loaded,
+            streams: BTreeMap::new(),
+            uploaded: None,
+        }
     }
 
     pub fn with_upload(self, upload_id: LogIndex) -> Self {
@@ -131,7 +145,8 @@ impl<'a> Appender<'a> {
         mut self,
         append: &AppendCommand,
         validated: &mut AppendValidation,
-    ) -> Result<StreamsResult, MissingLeaf> {
+    ) -> Result<StreamsResult, MissingLeaves> {
+        self.loaded.load(self.tables, append.validated_streams())?;
         let unchanged = self.meta;
         self.streams = std::mem::take(&mut validated.projected);
         let early_result = self.validate_all(append, validated);
@@ -140,6 +155,12 @@ impl<'a> Appender<'a> {
         if let Some(result) = early_result? {
             return Ok(result);
         }
+        // Only an accepted append reads the rows of its virtual streams.
+        let is_new = |write: &&StreamWrite| self.loaded.get(&write.stream).is_none_or(|row| row.count == 0);
+        let of_new_streams: Vec<&Bytes> =
+            append.writes.iter().filter(is_new).flat_map(|write| &write.virtual_streams_if_new).collect();
+        let names = append.validated_streams().chain(append.virtual_streams()).chain(of_new_streams);
+        self.loaded.load(self.tables, names)?;
         let revisions = append.writes.iter().map(|write| self.write(write)).collect();
         let position = self.meta.position;
         self.flush();
@@ -153,8 +174,7 @@ impl<'a> Appender<'a> {
         validated: &mut AppendValidation,
     ) -> Result<Option<StreamsResult>, MissingLeaf> {
         for (index, check) in append.checks.iter().enumerate().skip(validated.checks) {
-            let row = stream(self.tables, &check.stream);
-            if let Some(rejection) = check_expected_state(row.as_ref(), check.expected) {
+            if let Some(rejection) = check_expected_state(self.loaded.get(&check.stream), check.expected) {
                 return Ok(Some(StreamsResult::Rejected { part: AppendPart::Check(index), rejection }));
             }
             validated.checks += 1;
@@ -186,8 +206,8 @@ impl<'a> Appender<'a> {
         }))
     }
 
-    fn row(&self, name: &Bytes) -> Option<StreamRow> {
-        self.streams.get(name).cloned().or_else(|| stream(self.tables, name))
+    fn row(&self, name: &Bytes) -> Option<&StreamRow> {
+        self.streams.get(name).or_else(|| self.loaded.get(name))
     }
 
     fn last_revision(&self, name: &Bytes) -> Option<u64> {
@@ -196,7 +216,7 @@ impl<'a> Appender<'a> {
 
     /// Projects the effect of a write, so that later writes of the command are validated against it.
     fn project(&mut self, write: &StreamWrite) {
-        let mut row = self.row(&write.stream).unwrap_or_default();
+        let mut row = self.row(&write.stream).cloned().unwrap_or_default();
         row.count += write.events.len() as u64;
         self.streams.insert(write.stream.clone(), row);
         self.apply_metadata(write.metadata_for.as_ref());
@@ -204,15 +224,16 @@ impl<'a> Appender<'a> {
 
     fn apply_metadata(&mut self, metadata_for: Option<&LimitsUpdate>) {
         let Some(LimitsUpdate { stream: target, limits }) = metadata_for else { return };
+        let row = self.entry(target);
         // Reclaimed events must not become readable again.
-        let truncate_before = limits.truncate_before.max(reclaimed_before(self.tables, target));
-        self.entry(target).limits = StreamLimits { truncate_before, ..*limits };
+        row.limits =
+            StreamLimits { truncate_before: limits.truncate_before.max(row.reclaimed_before), ..*limits };
     }
 
     /// Returns the row of a stream or virtual stream for writing, allocating a number if it is new.
     fn entry(&mut self, name: &Bytes) -> &mut StreamRow {
         if !self.streams.contains_key(name) {
-            let row = stream(self.tables, name).unwrap_or_else(|| {
+            let row = self.loaded.get(name).cloned().unwrap_or_else(|| {
                 self.meta.last_stream_number += 1;
                 StreamRow { number: self.meta.last_stream_number, ..StreamRow::default() }
             });
@@ -227,7 +248,6 @@ impl<'a> Appender<'a> {
         duplicate_prefix: &mut DuplicatePrefix,
     ) -> Result<WriteValidation, MissingLeaf> {
         let row = self.row(&write.stream);
-        let row = row.as_ref();
         if row.is_some_and(|row| row.is_tombstoned) {
             return Ok(WriteValidation::Rejected(AppendRejection::Tombstoned));
         }
@@ -268,13 +288,7 @@ impl<'a> Appender<'a> {
         for (event, revision) in
             write.events[duplicate_prefix.events..].iter().zip(first + duplicate_prefix.events as u64..)
         {
-            let position = match self.recent(row, event) {
-                Some(recent) if recent.revision == revision => Some(recent.position),
-                _ => find_by_revision(self.tables, row, revision)?
-                    .filter(|(_, stored)| stored.id == event.id)
-                    .map(|(position, _)| position),
-            };
-            match position {
+            match self.position_if_stored(&write.stream, event, revision)? {
                 Some(position) => {
                     *duplicate_prefix = DuplicatePrefix { events: duplicate_prefix.events + 1, position }
                 }
@@ -289,6 +303,31 @@ impl<'a> Appender<'a> {
         }
         let revision = first + duplicate_prefix.events as u64 - 1;
         Ok(Some(WriteValidation::Duplicate(DuplicateWrite { revision, position: duplicate_prefix.position })))
+    }
+
+    /// Returns the position of `event` if the stream already has it at `revision`.
+    fn position_if_stored(
+        &self,
+        stream: &[u8],
+        event: &NewEvent,
+        revision: u64,
+    ) -> Result<Option<u64>, MissingLeaf> {
+        let Some(row) = self.loaded.get(stream) else { return Ok(None) };
+        let recent = self.recent(row, event);
+        if let Some(recent) = recent.filter(|recent| recent.revision == revision) {
+            return Ok(Some(recent.position));
+        }
+        let Some(entry) = index::lookup(self.tables, row, revision..revision + 1)?.pop() else {
+            return Ok(None);
+        };
+        // If the event at that revision is recent and no recent event has this ID, the two differ. The usual
+        // conflict between concurrent writers is thus decided without reading an event.
+        if recent.is_none() && entry.position + RECENT_EVENTS > self.meta.position {
+            return Ok(None);
+        }
+        Ok(event_row(self.tables, entry.position)?
+            .filter(|stored| stored.id == event.id)
+            .map(|_| entry.position))
     }
 
     fn recent(&self, row: &StreamRow, event: &NewEvent) -> Option<RecentEvent> {
@@ -307,15 +346,27 @@ impl<'a> Appender<'a> {
     /// Appends an event to its stream, to its virtual streams, and to the `extra_streams` virtual streams.
     fn push(&mut self, stream: &Bytes, event: &NewEvent, extra_streams: &[Bytes]) {
         self.meta.position += 1;
-        let position = self.meta.position;
-        let mut links = Vec::with_capacity(1 + event.virtual_streams.len() + extra_streams.len());
-        links.push(self.entry(stream).push(position));
+        let StreamRow { number, count: revision, .. } = *self.entry(stream);
+        self.add_to_index(stream);
+        let mut retention = Retention::Nothing;
         for virtual_stream in event.virtual_streams.iter().chain(extra_streams) {
-            let virtual_stream = self.entry(virtual_stream);
-            virtual_stream.is_virtual = true;
-            links.push(virtual_stream.push(position));
+            self.entry(virtual_stream).is_virtual = true;
+            self.add_to_index(virtual_stream);
+            if revision == 0 {
+                retention = Retention::Name;
+            }
         }
-        self.put(stream, event, links);
+        self.put(stream, number, event, EventRow { revision, retention, ..self.new_row(event) });
+    }
+
+    /// Gives the newest event the next revision of a stream whose [entry](Self::entry) exists.
+    fn add_to_index(&mut self, name: &Bytes) {
+        let row = self.streams.get_mut(name).expect("the caller created the entry");
+        index::push(self.tables, row, self.meta.position);
+    }
+
+    fn new_row(&self, event: &NewEvent) -> EventRow {
+        EventRow { id: event.id, created: self.created, uploaded: self.uploaded, ..EventRow::default() }
     }
 
     /// Permanently deletes a stream by appending its tombstone.
@@ -323,17 +374,17 @@ impl<'a> Appender<'a> {
         self.meta.position += 1;
         let row = self.entry(name);
         row.is_tombstoned = true;
-        let link = StreamLink { stream: row.number, revision: TOMBSTONE, ..StreamLink::default() };
-        self.put(name, event, vec![link]);
+        let number = row.number;
+        self.put(name, number, event, EventRow { revision: TOMBSTONE, ..self.new_row(event) });
     }
 
-    fn put(&mut self, stream: &Bytes, event: &NewEvent, links: Vec<StreamLink>) {
+    /// Stores the newest event, which belongs to the stream with this name and number.
+    fn put(&mut self, stream: &Bytes, number: u64, event: &NewEvent, row: EventRow) {
         let position = self.meta.position;
         let key = position.to_be_bytes();
         let owners = RecordOwners { first: (EVENTS, &key), second: None };
         let body = self.tables.append(owners, &[&body_prefix(stream), &event.record]);
-        let StreamLink { stream: number, revision, .. } = links[0];
-        let row = EventRow { id: event.id, created: self.created, links, uploaded: self.uploaded };
+        let revision = row.revision;
         self.tables.put(EVENTS, &key, &encode_row(&row), Some(body));
         if let Some(uploaded) = &mut self.uploaded {
             uploaded.event += 1;
@@ -363,23 +414,24 @@ impl<'a> Appender<'a> {
     fn flush(&mut self) {
         put_meta(self.tables, &self.meta);
         for (name, row) in std::mem::take(&mut self.streams) {
-            self.tables.put(STREAMS, &name, &encode_row(&row), None);
+            put_stream(self.tables, &name, self.loaded.get(&name), &row);
         }
     }
 
-    pub fn tombstone(mut self, name: &Bytes, expected: ExpectedState, event: &NewEvent) -> StreamsResult {
-        let reject = |rejection| StreamsResult::Rejected { part: AppendPart::Write(0), rejection };
-        let row = self.row(name);
-        if row.as_ref().is_some_and(|row| row.is_tombstoned) {
-            return reject(AppendRejection::Tombstoned);
-        }
-        if let Some(rejection) = check_expected_state(row.as_ref(), expected) {
-            return reject(rejection);
+    pub fn tombstone(
+        mut self,
+        name: &Bytes,
+        expected: ExpectedState,
+        event: &NewEvent,
+    ) -> Result<StreamsResult, MissingLeaves> {
+        self.loaded.load(self.tables, std::iter::once(name))?;
+        if let Some(rejection) = check_expected_state(self.row(name), expected) {
+            return Ok(StreamsResult::Rejected { part: AppendPart::Write(0), rejection });
         }
         self.append_tombstone(name, event);
         let position = self.meta.position;
         self.flush();
-        StreamsResult::Done { position, revisions: vec![Some(TOMBSTONE)] }
+        Ok(StreamsResult::Done { position, revisions: vec![Some(TOMBSTONE)] })
     }
 }
 

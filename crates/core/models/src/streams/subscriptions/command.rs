@@ -149,8 +149,10 @@ pub enum SubscriptionResult {
     Done,
     Exists,
     NotFound,
-    /// The subscription has reached its maximum number of consumers.
+    /// The subscription, or the cluster, has reached its maximum number of consumers.
     Full,
+    /// The subscription would exceed [`super::SUBSCRIPTIONS_MAX`] or [`super::ALL_SUBSCRIPTIONS_BYTES_MAX`].
+    TooMany,
     Connected {
         subscription: u64,
         consumer: u64,

@@ -18,12 +18,23 @@ pub enum DeadlineOwner {
     Session(NodeSession),
 }
 
-/// All subscription deadlines, earliest first.
+/// A consumer, which is removed when its session expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SessionConsumer {
+    pub session: NodeSession,
+    pub subscription: u64,
+    pub consumer: u64,
+}
+
+/// All subscription deadlines, earliest first, and the consumers that depend on each session.
 #[derive(Debug, Default)]
 pub struct SubscriptionDeadlines {
     deadlines: BTreeSet<(u64, DeadlineOwner)>,
     /// The changes of the current step, in order.
     changes: Vec<DeadlineChange>,
+    consumers: BTreeSet<SessionConsumer>,
+    /// The consumers that the current step added or removed.
+    toggled_consumers: Vec<SessionConsumer>,
 }
 
 #[derive(Debug)]
@@ -35,9 +46,10 @@ struct DeadlineChange {
 
 impl SubscriptionDeadlines {
     pub fn open(tables: &Tables) -> Self {
-        let mut deadlines = BTreeSet::new();
+        let (mut deadlines, mut consumers) = (BTreeSet::new(), BTreeSet::new());
         rows::scan(tables, SUBSCRIPTIONS_CONSUMERS, (b"", None), &mut |key, consumer: Consumer| {
             let (subscription, number) = decode_consumer_key(key);
+            consumers.insert(SessionConsumer { session: consumer.session, subscription, consumer: number });
             deadlines.extend(
                 consumer
                     .next_deadline()
@@ -49,18 +61,24 @@ impl SubscriptionDeadlines {
             deadlines.insert((deadline, DeadlineOwner::Session(session)));
             ControlFlow::Continue(())
         });
-        Self { deadlines, changes: Vec::new() }
+        Self { deadlines, consumers, ..Self::default() }
     }
 
     /// Keeps the changes made so far.
     pub fn begin_step(&mut self) {
         self.changes.clear();
+        self.toggled_consumers.clear();
     }
 
     /// Undoes the changes since [`Self::begin_step`].
     pub fn roll_back(&mut self) {
         while let Some(DeadlineChange { owner, from, to }) = self.changes.pop() {
             self.move_deadline(owner, to, from);
+        }
+        for consumer in self.toggled_consumers.drain(..) {
+            if !self.consumers.remove(&consumer) {
+                self.consumers.insert(consumer);
+            }
         }
     }
 
@@ -81,6 +99,23 @@ impl SubscriptionDeadlines {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= time).map(|(_, owner)| *owner)
     }
 
+    pub(super) fn add_consumer(&mut self, consumer: SessionConsumer) {
+        self.toggled_consumers.extend(self.consumers.insert(consumer).then_some(consumer));
+    }
+
+    pub(super) fn remove_consumer(&mut self, consumer: SessionConsumer) {
+        self.toggled_consumers.extend(self.consumers.take(&consumer));
+    }
+
+    pub(super) fn consumer_count(&self) -> usize {
+        self.consumers.len()
+    }
+
+    pub(super) fn first_consumer_of(&self, session: NodeSession) -> Option<SessionConsumer> {
+        let first = self.consumers.range(SessionConsumer { session, subscription: 0, consumer: 0 }..).next();
+        first.copied().filter(|first| first.session == session)
+    }
+
     pub fn first(&self) -> Option<ClusterTime> {
         self.deadlines.first().map(|(deadline, _)| ClusterTime(*deadline))
     }
@@ -95,11 +130,16 @@ mod tests {
         let (first, second) = (DeadlineOwner::Consumer(1, 1), DeadlineOwner::Consumer(1, 2));
         let mut deadlines = SubscriptionDeadlines::default();
         deadlines.reschedule(first, None, Some(10));
+        let consumer = |consumer| SessionConsumer { session: [1; 16], subscription: 1, consumer };
+        deadlines.add_consumer(consumer(1));
         deadlines.begin_step();
+        deadlines.remove_consumer(consumer(1));
+        deadlines.add_consumer(consumer(2));
         deadlines.reschedule(first, Some(10), Some(20));
         deadlines.reschedule(second, None, Some(5));
         deadlines.reschedule(first, Some(20), None);
         deadlines.roll_back();
         assert_eq!(Vec::from_iter(deadlines.deadlines), [(10, first)]);
+        assert_eq!(Vec::from_iter(deadlines.consumers), [consumer(1)]);
     }
 }

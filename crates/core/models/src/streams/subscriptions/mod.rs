@@ -11,11 +11,12 @@
 //! - Each event of a subscription is either settled, in flight to one consumer, waiting for redelivery, or
 //!   not yet delivered.
 //! - A settled event is never delivered again.
-//! - A consumer whose node's session has expired holds no events.
+//! - A consumer whose node's session has expired holds no events once the expiry commands have caught up.
 
 mod apply;
 mod command;
 mod deadlines;
+mod limits;
 mod query;
 mod rows;
 
@@ -25,6 +26,11 @@ pub use command::{
     SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 pub(super) use deadlines::SubscriptionDeadlines;
+pub use limits::{
+    ALL_CONSUMERS_MAX, ALL_SUBSCRIPTIONS_BYTES_MAX, ALL_UNSETTLED_MAX, CONSUMERS_MAX, EXPIRY_WORK_MAX,
+    EXPIRY_WORK_PER_DEADLINE, PARK_REASON_BYTES_MAX, SUBSCRIPTIONS_MAX, UNSETTLED_GUARANTEED, UNSETTLED_MAX,
+    new_deliveries_max,
+};
 pub use query::{
     checkpoint, consumer, consumers, find, first_consumer, get_subscription, list_subscriptions, waiting,
 };

@@ -10,7 +10,9 @@ use super::rows::{
     self, Consumer, PersistentSubscription, WaitingEvent, consumer_key, decode_consumer_key, decode_position,
     get,
 };
-use crate::streams::tables::{SUBSCRIPTIONS, SUBSCRIPTIONS_CONSUMERS, SUBSCRIPTIONS_WAITING};
+use crate::streams::tables::{
+    SUBSCRIPTIONS, SUBSCRIPTIONS_CONSUMERS, SUBSCRIPTIONS_NAMES, SUBSCRIPTIONS_WAITING,
+};
 
 /// Returns all persistent subscriptions with their numbers.
 #[must_use]
@@ -25,15 +27,8 @@ pub fn list_subscriptions(tables: &Tables) -> Vec<(u64, PersistentSubscription)>
 
 #[must_use]
 pub fn find(tables: &Tables, name: &SubscriptionName) -> Option<(u64, PersistentSubscription)> {
-    let mut matches = None;
-    rows::scan(tables, SUBSCRIPTIONS, (b"", None), &mut |key, subscription: PersistentSubscription| {
-        if subscription.name != *name {
-            return ControlFlow::Continue(());
-        }
-        matches = Some((u64::from_be_bytes(key), subscription));
-        ControlFlow::Break(())
-    });
-    matches
+    let number = get(tables, SUBSCRIPTIONS_NAMES, &rows::name_key(name))?;
+    Some((number, get_subscription(tables, number)?))
 }
 
 #[must_use]
@@ -62,6 +57,18 @@ fn values_of<const N: usize, T: DeserializeOwned>(
 pub fn consumers(tables: &Tables, subscription: u64) -> Vec<(u64, Consumer)> {
     let matches = values_of(tables, SUBSCRIPTIONS_CONSUMERS, subscription, usize::MAX).into_iter();
     matches.map(|(key, consumer)| (decode_consumer_key(key).1, consumer)).collect()
+}
+
+/// Returns the number of consumers of a subscription, without decoding them.
+pub(super) fn consumer_count(tables: &Tables, subscription: u64) -> usize {
+    let (from, to) = (consumer_key(subscription, 0), consumer_key(subscription + 1, 0));
+    let mut count = 0;
+    tables.scan(SUBSCRIPTIONS_CONSUMERS, &from, Some(&to), &mut |key, _| {
+        // Continuation rows have longer keys.
+        count += usize::from(key.len() == from.len());
+        ControlFlow::Continue(())
+    });
+    count
 }
 
 #[must_use]

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use quorate_store::{ROW_BYTES_MAX, TableId, Tables};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sha3::{Digest as _, Sha3_256};
 
 use super::IN_FLIGHT_MAX;
 use super::command::{
@@ -33,6 +34,8 @@ pub struct PersistentSubscription {
     pub replayed: u64,
     /// The number of settled events.
     pub settled: u64,
+    /// The number of events that are in flight or waiting.
+    pub unsettled: u64,
 }
 
 /// A client connected to a persistent subscription.
@@ -78,6 +81,11 @@ impl Consumer {
     pub fn has_capacity(&self) -> bool {
         self.in_flight.len() < self.capacity as usize
     }
+}
+
+/// Returns the key under which the number of a subscription is stored.
+pub(super) fn name_key(name: &SubscriptionName) -> [u8; 32] {
+    Sha3_256::digest(encode_row(name)).into()
 }
 
 pub(super) fn consumer_key(subscription: u64, consumer: u64) -> [u8; 16] {

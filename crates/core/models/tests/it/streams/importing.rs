@@ -34,7 +34,7 @@ fn imported_stream_may_start_at_any_revision() {
         machine.append(vec![write("a", ExpectedState::Revision(first + 39), [first + 40])]);
         // Duplicate detection compares this append with an event that may not exist.
         machine.append(vec![write("a", ExpectedState::NoStream, [9999])]);
-        let row = stream(&machine.store.read(), b"a").expect("the stream exists");
+        let row = machine.row(b"a").expect("the stream exists");
         assert_eq!(row.visible(), first..first + 41);
         for revision in row.visible() {
             let stored = machine.read(|tables| read_stream(tables, &row, revision, 1, false));
@@ -60,7 +60,7 @@ fn import_batch_is_atomic_and_applied_once() {
     }
     let progress = import_progress(&machine.store.read());
     assert_eq!((progress.number, &progress.bookmark[..]), (1, &b"here"[..]));
-    assert_eq!(stream(&machine.store.read(), b"c"), None);
+    assert_eq!(machine.row(b"c"), None);
     assert!(decode(&encode(&second_batch(imported("a", u64::MAX)))).is_err());
 }
 

@@ -1,10 +1,13 @@
 //! Tests of the streams model: expected states, duplicate detection, and reads from the paged events table.
 
 mod importing;
+mod paging;
 mod reference;
+mod subscription_limits;
 mod subscription_reference;
 mod uploading;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -17,8 +20,8 @@ use quorate_models::streams::subscriptions::{
 };
 use quorate_models::streams::{
     AppendCommand, AppendPart, AppendRejection, Command, DELETED, EventBody, ExpectedState, LimitsUpdate,
-    NewEvent, StreamCheck, StreamLimits, StreamWrite, Streams, StreamsResult, decode, encode, read_all,
-    read_stream, stream,
+    NewEvent, StreamCheck, StreamLimits, StreamRow, StreamWrite, Streams, StreamsResult, decode, encode,
+    read_all, read_stream, stream,
 };
 use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, FoldStep, MissingLeaf, Store, StoreConfig, Tables, Unpaced};
@@ -35,6 +38,8 @@ struct StreamsMachine {
     now: u64,
     /// The store releases the leaves cached for a command after this many loads.
     cached_leaves_max: usize,
+    /// The number of leaves that commands and reads have loaded.
+    loads: Cell<usize>,
 }
 
 fn name(text: &str) -> Bytes {
@@ -63,6 +68,7 @@ impl StreamsMachine {
             paged: tables_larger_than_memory(),
             leaf_cache_bytes: 0,
             body_cache_bytes: 0,
+            folds_eagerly: true,
             ..StoreConfig::default()
         };
         let store = Store::create(disk, config, IDENTITY, 0).expect("the store can be created");
@@ -75,21 +81,26 @@ impl StreamsMachine {
             subscriptions: Default::default(),
             now: 0,
             cached_leaves_max: usize::MAX,
+            loads: Cell::new(0),
         }
     }
 
-    fn apply(&mut self, command: &Command) -> StreamsResult {
-        assert_eq!(decode(&encode(command)).as_ref(), Ok(command));
-        self.index += 1;
-        let timestamps = EntryTimestamps {
+    fn timestamps(&self) -> EntryTimestamps {
+        EntryTimestamps {
             index: LogIndex(self.index),
             wall_time: WallTime(self.index * 1_000_000_000),
             cluster_time: ClusterTime(self.now),
             ..EntryTimestamps::default()
-        };
+        }
+    }
+
+    /// Applies a command to the model alone, for states that are too large for the reference.
+    fn run(&mut self, command: &Command) -> StreamsResult {
+        self.index += 1;
+        let timestamps = self.timestamps();
         self.store.write().begin_command(timestamps.index);
         let (mut cursor, mut loads) = (ApplyCursor::default(), 0);
-        let result = loop {
+        loop {
             let step = self.streams.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
             match step {
                 ApplyStep::Done(result) => break result,
@@ -100,12 +111,19 @@ impl StreamsMachine {
                     if loads % self.cached_leaves_max == 0 {
                         self.store.write().begin_command(timestamps.index);
                     }
+                    self.loads.set(self.loads.get() + leaves.len());
                     for location in leaves {
                         self.store.load(location).expect("the leaf is readable");
                     }
                 }
             }
-        };
+        }
+    }
+
+    /// Applies a command to the model and to the reference, and compares their results.
+    fn apply(&mut self, command: &Command) -> StreamsResult {
+        assert_eq!(decode(&encode(command)).as_ref(), Ok(command));
+        let (result, timestamps) = (self.run(command), self.timestamps());
         let expected = match command {
             Command::Subscription(command) => {
                 StreamsResult::Subscription(
@@ -140,7 +158,12 @@ impl StreamsMachine {
                 Ok(value) => return value,
                 Err(MissingLeaf(location)) => drop(self.store.load(location).expect("the leaf is readable")),
             }
+            self.loads.set(self.loads.get() + 1);
         }
+    }
+
+    fn row(&self, name: impl AsRef<[u8]>) -> Option<StreamRow> {
+        self.read(|tables| stream(tables, name.as_ref()))
     }
 
     /// Checks that all streams and virtual streams match the reference, in both directions.
@@ -169,7 +192,7 @@ impl StreamsMachine {
         let virtual_streams =
             virtual_streams.map(|(name, positions)| (name, positions, &removed_from_virtual));
         for (name, positions, removed) in streams.chain(virtual_streams) {
-            let row = stream(&self.store.read(), name).expect("the stream exists");
+            let row = self.row(name).expect("the stream exists");
             assert_eq!(row.count, positions.len() as u64);
             let positions_of = |from, max, backwards| -> Vec<u64> {
                 let stored = self.read(|tables| read_stream(tables, &row, from, max, backwards));
@@ -226,7 +249,7 @@ fn expected_state_is_validated_before_anything_is_written() {
         machine.append(two(ExpectedState::Revision(7))),
         rejected(1, AppendRejection::WrongExpectedState(Some(2)))
     );
-    assert!(stream(&machine.store.read(), b"b").is_none());
+    assert!(machine.row(b"b").is_none());
     assert_eq!(
         machine.append(two(ExpectedState::Revision(2))),
         StreamsResult::Done { position: 5, revisions: vec![Some(0), Some(3)] }
@@ -257,7 +280,7 @@ fn soft_deleted_stream_can_continue_but_tombstoned_one_cannot() {
         ..write("$$a", ExpectedState::Any, [id])
     };
     machine.append(vec![metadata(3, DELETED)]);
-    assert!(stream(&machine.store.read(), b"a").expect("the stream has a row").visible().is_empty());
+    assert!(machine.row(b"a").expect("the stream has a row").visible().is_empty());
     let needs_undelete = StreamsResult::Rejected {
         part: AppendPart::Write(0),
         rejection: AppendRejection::NeedsUndelete(Some(1)),
@@ -265,7 +288,7 @@ fn soft_deleted_stream_can_continue_but_tombstoned_one_cannot() {
     assert_eq!(machine.append(vec![write("a", ExpectedState::Any, [4])]), needs_undelete);
     let done = machine.append(vec![metadata(5, 2), write("a", ExpectedState::Revision(1), [4])]);
     assert_eq!(done, StreamsResult::Done { position: 5, revisions: vec![Some(1), Some(2)] });
-    assert_eq!(stream(&machine.store.read(), b"a").expect("the stream exists").visible(), 2..3);
+    assert_eq!(machine.row(b"a").expect("the stream exists").visible(), 2..3);
     let end = Command::Tombstone { stream: name("a"), expected: ExpectedState::Any, event: event(6) };
     assert!(matches!(machine.apply(&end), StreamsResult::Done { .. }));
     let removed =
@@ -310,8 +333,10 @@ fn random_appends_match_the_reference_in_memory_and_on_disk() {
         if round % 20 == 0 {
             machine.apply(&Command::Reclaim { term: Term(0), from: name("") });
         }
-        if round % 700 == 699 {
+        if round % 70 == 69 {
             machine.checkpoint();
+        }
+        if round % 700 == 699 {
             machine.assert_matches_reference();
         }
     }
@@ -342,7 +367,7 @@ fn unreadable_events_are_reclaimed_permanently() {
     }
     assert_eq!(reclaimed_count, 90);
     // The stream is still listed in `$streams`, although only the name remains of its first event.
-    let streams = stream(&machine.store.read(), b"$streams").expect("the stream exists");
+    let streams = machine.row(b"$streams").expect("the stream exists");
     let first = machine.read(|tables| read_stream(tables, &streams, 0, 1, false)).remove(0);
     let body = machine.store.load(first.body).expect("the body is readable");
     let record = EventBody::decode(&body).expect("the body is well formed");
@@ -350,7 +375,7 @@ fn unreadable_events_are_reclaimed_permanently() {
     assert_eq!(machine.read(|tables| read_all(tables, 1, 1, false)).events[0].position, 91);
     // Reclaimed events stay unreadable, whatever the metadata is changed to.
     machine.append(vec![metadata(302, StreamLimits::default())]);
-    assert_eq!(stream(&machine.store.read(), b"a").expect("the stream exists").visible(), 90..100);
+    assert_eq!(machine.row(b"a").expect("the stream exists").visible(), 90..100);
     // Duplicates are detected by ID even for reclaimed events.
     let again = machine.append(vec![write("a", ExpectedState::Any, 1..=2)]);
     assert_eq!(again, StreamsResult::Done { position: 2, revisions: vec![Some(1)] });
@@ -583,6 +608,8 @@ fn random_subscription_commands_match_the_reference() {
             .map(|(_, consumer)| consumer.in_flight.len());
         let waiting = subscriptions::waiting(&tables, *number, usize::MAX).len();
         assert_eq!(in_flight.sum::<usize>() + waiting, subscription.events.len());
+        let stored = subscriptions::get_subscription(&tables, *number).expect("the subscription exists");
+        assert_eq!(stored.unsettled, subscription.events.len() as u64);
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_models::staged::{BLOBS_MAX, IDLE_TIMEOUT_NANOS};
 use quorate_models::streams::{
     AppendCommand, AppendPart, AppendRejection, Command, DELETED, EVENTS_PER_COMMAND, EventId, ExpectedState,
     IMPORT_TIMEOUT_NANOS, LimitsUpdate, STREAMS_PER_COMMAND, StreamLimits, StreamWrite, StreamsImport,
-    StreamsResult, TOMBSTONE, UploadCommand, UploadResult,
+    StreamsResult, TOMBSTONE, UploadCommand, UploadResult, stream_key,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -224,14 +224,22 @@ impl ReferenceStreams {
         if self.now < self.awaited_until {
             return StreamsResult::Reclaimed { next: None, events: 0, expires: true };
         }
-        let names = self.streams.keys().chain(self.virtual_streams.keys()).filter(|name| *name >= from);
-        let names: std::collections::BTreeSet<Bytes> = names.cloned().collect();
-        let mut next = names.iter().nth(STREAMS_PER_COMMAND).cloned();
+        let is_candidate = |stream: &ReferenceStream| {
+            let (count, first, limits) = (stream.events.len() as u64, stream.reclaimed_before, stream.limits);
+            first < count
+                && (stream.tombstoned
+                    || first < limits.truncate_before
+                    || (limits.max_count > 0 && first.saturating_add(limits.max_count) < count)
+                    || limits.max_age_secs > 0)
+        };
+        let candidates = self.streams.iter().filter(|(_, stream)| is_candidate(stream));
+        let mut names: BTreeMap<Bytes, Bytes> =
+            candidates.map(|(name, _)| (stream_key(name).into_owned().into(), name.clone())).collect();
+        names.retain(|key, _| key >= from);
+        let mut next = names.keys().nth(STREAMS_PER_COMMAND).cloned();
         let (mut budget, mut expires) = (EVENTS_PER_COMMAND, false);
-        for name in names.into_iter().take(STREAMS_PER_COMMAND) {
-            let Some(stream) = self.streams.get_mut(&name).filter(|stream| !stream.events.is_empty()) else {
-                continue;
-            };
+        for (key, name) in names.into_iter().take(STREAMS_PER_COMMAND) {
+            let stream = self.streams.get_mut(&name).expect("the stream was just listed");
             let (count, limits) = (stream.events.len() as u64, stream.limits);
             expires |= limits.max_age_secs > 0 || limits.max_count > 0;
             let is_unreadable = |index: u64| {
@@ -253,7 +261,7 @@ impl ReferenceStreams {
                 stream.limits.truncate_before = stream.limits.truncate_before.max(stream.reclaimed_before);
             }
             if budget == 0 {
-                next = Some(name);
+                next = Some(key);
                 break;
             }
         }

@@ -1,13 +1,14 @@
 //! The simplest possible reference implementation of persistent subscriptions: it stores the state of each
-//! event and scans them all each time. The simulator also uses it.
+//! event and scans them all each time. The simulator also uses it. It assumes that commands stay below the limits on
+//! the numbers of subscriptions, consumers and unsettled events.
 
 use std::collections::BTreeMap;
 
 use quorate_models::EntryTimestamps;
 use quorate_models::streams::subscriptions::{
-    DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, IN_FLIGHT_MAX, NodeSession, SESSION_NANOS,
-    SUBSCRIPTION_BYTES_MAX, SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings,
-    SubscriptionStart,
+    DeliveryOutcome, DeliveryPosition, DeliverySource, Dispatch, EXPIRY_WORK_MAX, EXPIRY_WORK_PER_DEADLINE,
+    IN_FLIGHT_MAX, NodeSession, SESSION_NANOS, SUBSCRIPTION_BYTES_MAX, SubscriptionCommand, SubscriptionName,
+    SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -259,7 +260,9 @@ impl ReferenceSubscriptions {
 
     /// Expires deadlines one at a time, in order.
     fn expire(&mut self, now: u64) {
-        loop {
+        let mut work = 0;
+        while work < EXPIRY_WORK_MAX {
+            work += EXPIRY_WORK_PER_DEADLINE;
             let mut deadlines = Vec::new();
             for (number, subscription) in &self.subscriptions {
                 for state in subscription.events.values() {
@@ -278,14 +281,18 @@ impl ReferenceSubscriptions {
             };
             if kind == 1 {
                 let affected = self.consumers.iter().filter(|(_, consumer)| consumer.session == session);
-                for consumer in affected.map(|(number, _)| *number).collect::<Vec<_>>() {
-                    self.leave(consumer);
+                match affected.map(|(number, consumer)| (consumer.subscription, *number)).min() {
+                    Some((subscription, consumer)) => {
+                        work += self.subscriptions[&subscription].in_flight_count(consumer);
+                        self.leave(consumer);
+                    }
+                    None => drop(self.sessions.remove(&session)),
                 }
-                self.sessions.remove(&session);
                 continue;
             }
             let subscription =
                 self.subscriptions.get_mut(&subscription).expect("a subscription with events exists");
+            work += subscription.in_flight_count(consumer);
             for (position, state) in subscription.events.clone() {
                 if let DeliveryState::InFlight { holder, retries, until: deadline } = state
                     && holder == consumer
