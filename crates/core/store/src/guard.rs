@@ -1,8 +1,8 @@
 //! Guards for the lock on the tables.
 //!
 //! A thread must not lock the tables of a store while it already holds that lock. Even a second read lock
-//! deadlocks if a writer began to wait in between, which happens too rarely for tests to notice. Builds with
-//! debug assertions therefore track which locks each thread holds, and panic on every nested acquisition.
+//! deadlocks if a writer began to wait in between, which happens too rarely for tests to notice. All builds
+//! therefore track which locks each thread holds, and panic on every nested acquisition.
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
@@ -13,42 +13,50 @@ use crate::Tables;
 /// The number of stores whose tables one thread may have locked at once. Only tests lock more than one.
 const HELD_LOCKS_MAX: usize = 16;
 
-thread_local! {
-    /// The addresses of the locks that this thread holds.
-    static HELD_LOCKS: RefCell<[Option<usize>; HELD_LOCKS_MAX]> = const { RefCell::new([None; HELD_LOCKS_MAX]) };
+/// The addresses of the locks that a thread holds. They are at the front, so that locking and unlocking the
+/// only one needs no search.
+struct HeldLocks {
+    count: usize,
+    addresses: [usize; HELD_LOCKS_MAX],
 }
 
-/// Records, until it is dropped, that the current thread holds a lock. Without debug assertions it records
-/// nothing.
+thread_local! {
+    static HELD_LOCKS: RefCell<HeldLocks> =
+        const { RefCell::new(HeldLocks { count: 0, addresses: [0; HELD_LOCKS_MAX] }) };
+}
+
+/// Records, until it is dropped, that the current thread holds a lock.
 struct HeldLock {
-    slot: usize,
+    address: usize,
 }
 
 impl HeldLock {
     #[track_caller]
     fn register(lock: &RwLock<Tables>) -> Self {
-        if !cfg!(debug_assertions) {
-            return Self { slot: 0 };
-        }
-        let address = Some(std::ptr::from_ref(lock).addr());
-        assert!(
-            !HELD_LOCKS.with_borrow(|held| held.contains(&address)),
-            "this thread already holds the lock on the tables; locking them again can deadlock"
-        );
-        HELD_LOCKS.with_borrow_mut(|held| {
-            let slot =
-                held.iter().position(Option::is_none).expect("a thread locks only a few stores at once");
-            held[slot] = address;
-            Self { slot }
-        })
+        let address = std::ptr::from_ref(lock).addr();
+        let is_new = HELD_LOCKS.with_borrow_mut(|held| {
+            if held.addresses[..held.count].contains(&address) {
+                return false;
+            }
+            *held.addresses.get_mut(held.count).expect("a thread locks only a few stores at once") = address;
+            held.count += 1;
+            true
+        });
+        assert!(is_new, "this thread already holds the lock on the tables; locking them again can deadlock");
+        Self { address }
     }
 }
 
 impl Drop for HeldLock {
     fn drop(&mut self) {
-        if cfg!(debug_assertions) {
-            HELD_LOCKS.with_borrow_mut(|held| held[self.slot] = None);
-        }
+        HELD_LOCKS.with_borrow_mut(|held| {
+            held.count -= 1;
+            // If this is not the last lock in the list, the last one takes its slot.
+            let last = held.addresses[held.count];
+            if let Some(slot) = held.addresses[..held.count].iter_mut().find(|slot| **slot == self.address) {
+                *slot = last;
+            }
+        });
     }
 }
 

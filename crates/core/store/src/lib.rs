@@ -152,8 +152,7 @@ impl Store {
     /// key.
     ///
     /// # Panics
-    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock
-    /// instead.
+    /// If this thread already holds the lock.
     #[must_use]
     #[track_caller]
     pub fn read(&self) -> TablesReadGuard<'_> {
@@ -163,8 +162,7 @@ impl Store {
     /// Locks the tables for writing. The apply stage holds the lock for one slice of a command.
     ///
     /// # Panics
-    /// In builds with debug assertions, if this thread already holds the lock. Other builds may deadlock
-    /// instead.
+    /// If this thread already holds the lock.
     #[must_use]
     #[track_caller]
     pub fn write(&self) -> TablesWriteGuard<'_> {

@@ -1,4 +1,4 @@
-//! Builds with debug assertions detect a thread that locks the tables twice.
+//! A thread that locks the tables twice is detected, in all builds.
 
 use std::sync::Arc;
 
@@ -13,7 +13,6 @@ fn new_store() -> Store {
 }
 
 #[test]
-#[cfg(debug_assertions)]
 #[should_panic(expected = "already holds the lock on the tables")]
 fn a_nested_read_lock_panics_even_if_no_writer_waits() {
     let store = new_store();
@@ -27,4 +26,6 @@ fn a_thread_may_lock_two_stores_and_release_them_in_any_order() {
     let (first_guard, _second_guard) = (first.read(), second.read());
     drop(first_guard);
     drop(first.write());
+    let nested = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(second.read())));
+    assert!(nested.is_err(), "the second store is still known to be locked");
 }
