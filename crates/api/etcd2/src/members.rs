@@ -27,6 +27,12 @@ impl From<RequestError> for StatusError {
                 MembershipRejection::PeerUrlExists => {
                     (StatusCode::CONFLICT, "membership: peerURL exists".into())
                 }
+                MembershipRejection::NameTooLong | MembershipRejection::UrlsTooLong => {
+                    (StatusCode::BAD_REQUEST, error.to_string())
+                }
+                MembershipRejection::TooManyMembers | MembershipRejection::TooManyRemoved => {
+                    (StatusCode::CONFLICT, error.to_string())
+                }
                 _ => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             },
             other => (other.http_status(), other.to_string()),

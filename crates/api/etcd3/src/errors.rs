@@ -167,7 +167,12 @@ impl From<MembershipRejection> for Status {
             MembershipRejection::NotLeader => NOT_LEADER,
             MembershipRejection::BadTransferee => BAD_TRANSFEREE,
             MembershipRejection::InProgress => TOO_MANY_REQUESTS,
+            MembershipRejection::NameTooLong | MembershipRejection::UrlsTooLong => {
+                Self::with(Code::InvalidArgument, format!("etcdserver: {rejection}"))
+            }
             MembershipRejection::NameExists
+            | MembershipRejection::TooManyMembers
+            | MembershipRejection::TooManyRemoved
             | MembershipRejection::NameHolderIsAlive
             | MembershipRejection::AlreadyJoined
             | MembershipRejection::TooManyJoining
@@ -202,6 +207,7 @@ impl From<KeysError> for Status {
             | KeysError::ImportIntoUsedStore { .. }
             | KeysError::ImportOrder { .. }
             | KeysError::TooManyUsers { .. }
+            | KeysError::TooManyAlarms { .. }
             | KeysError::UnknownAlarm { .. } => {
                 Self::with(Code::InvalidArgument, format!("etcdserver: {error}"))
             }

@@ -4,10 +4,12 @@
 //! Invariants:
 //! - A member ID is never reused after removal.
 //! - No two members share a peer URL.
+//! - The list stays within its [`limits`].
 //! - Every member applies the same committed requests in the same order to the same list, so all of them
 //!   accept and reject the same requests.
 
 mod codec;
+pub mod limits;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -205,6 +207,7 @@ impl MemberList {
 
     /// Checks whether `request` is valid for this list. Does not consider the cluster's health.
     pub fn validate(&self, request: &MembershipRequest) -> Result<(), MembershipRejection> {
+        request.check_limits()?;
         let existing = |id: &MemberId| self.members.get(id).ok_or(MembershipRejection::NotFound);
         match request {
             MembershipRequest::Add { id, peer_urls, .. } | MembershipRequest::Join { id, peer_urls, .. } => {
@@ -221,6 +224,7 @@ impl MemberList {
                 if self.peer_url_taken(peer_urls, MemberId::ZERO) {
                     return Err(MembershipRejection::PeerUrlExists);
                 }
+                self.check_capacity()?;
             }
             MembershipRequest::Remove { id } | MembershipRequest::Publish { id, .. } => {
                 existing(id)?;

@@ -8,6 +8,7 @@ use quorate_models::ApplyRejection;
 use quorate_store::Pin;
 
 use crate::membership::Member;
+use crate::membership::limits::{MEMBER_IDS_MAX, MEMBERS_MAX, NAME_BYTES_MAX, URLS_BYTES_MAX, URLS_MAX};
 use crate::pipeline::containment::PausedEntry;
 
 /// The result of an applied proposal.
@@ -152,10 +153,24 @@ pub enum MembershipRejection {
          repaired from that member's snapshot instead"
     )]
     EntryWasApplied,
+    #[error("a member's name may be at most {NAME_BYTES_MAX} bytes long")]
+    NameTooLong,
+    #[error(
+        "a member may have at most {URLS_MAX} peer URLs with a total of {URLS_BYTES_MAX} bytes, and the same \
+         limits apply to its client URLs"
+    )]
+    UrlsTooLong,
+    #[error("a cluster may have at most {MEMBERS_MAX} members, including learners")]
+    TooManyMembers,
+    #[error(
+        "the cluster has had {MEMBER_IDS_MAX} members, including removed ones, which is the limit; to add \
+         more, restore a backup into a new cluster"
+    )]
+    TooManyRemoved,
 }
 
 impl MembershipRejection {
-    const ALL: [Self; 22] = [
+    const ALL: [Self; 26] = [
         Self::NotFound,
         Self::IdExists,
         Self::PeerUrlExists,
@@ -178,6 +193,10 @@ impl MembershipRejection {
         Self::JoinNotAllowed,
         Self::NotPausedAtEntry,
         Self::EntryWasApplied,
+        Self::NameTooLong,
+        Self::UrlsTooLong,
+        Self::TooManyMembers,
+        Self::TooManyRemoved,
     ];
 
     /// Returns the byte that encodes this rejection in peer frames.

@@ -109,6 +109,9 @@ pub fn data_bytes(tables: &Tables) -> u64 {
     live.saturating_add(leases).saturating_add(STORE_BYTES)
 }
 
+/// The maximum number of active alarms. An alarm may name any member ID, and the quota does not count it.
+pub const ALARMS_MAX: u64 = 1024;
+
 /// Returns the active alarms as (member, alarm) pairs, sorted by member.
 #[must_use]
 pub fn alarms(tables: &Tables) -> Vec<(u64, u8)> {
@@ -151,6 +154,10 @@ impl Keys {
         }
         let mut key = member.to_be_bytes().to_vec();
         key.push(alarm);
+        if activate && tables.len(ALARMS) >= ALARMS_MAX && tables.get(ALARMS, &key).is_none() {
+            let error = KeysError::TooManyAlarms { max: ALARMS_MAX };
+            return KeysResult::Rejected { revision: self.revision, error };
+        }
         if activate {
             tables.put(ALARMS, &key, &[], None);
         } else {

@@ -53,7 +53,7 @@ pub use hash::{KeysHash, hash_kv};
 pub use history::{HistoryResume, history_slice, load_previous};
 pub use lease_clock::LeaseClock;
 pub use lease_tracker::{LeaseQuery, LeaseStatus, LeaseTracker};
-pub use leases::{LEASE_BYTES, Lease, alarms, data_bytes, first_lease_key, lease_keys, leases};
+pub use leases::{ALARMS_MAX, LEASE_BYTES, Lease, alarms, data_bytes, first_lease_key, lease_keys, leases};
 pub use query::{
     RANGE_SLICE_KEYS, RangeResume, ScanProgress, load_value, newest_version, range_slice, resolve_revision,
     unreadable_error, value_in,

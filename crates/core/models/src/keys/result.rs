@@ -182,6 +182,8 @@ pub enum KeysError {
     ValueTooLong { len: usize, max: usize },
     #[error("unknown alarm type {alarm}; expected 1 (NOSPACE) or 2 (CORRUPT)")]
     UnknownAlarm { alarm: u8 },
+    #[error("{max} alarms are already active; clear some with 'alarm disarm'")]
+    TooManyAlarms { max: u64 },
     #[error("the transaction contains more than {max} nested transactions")]
     TooManyNested { max: usize },
     #[error("the transaction exceeds the limit of {max} {unit}; split it or narrow its ranges")]

@@ -116,3 +116,17 @@ fn alarms_are_raised_and_cleared() {
     let unknown = KeysResult::Rejected { revision: Revision(1), error: KeysError::UnknownAlarm { alarm: 9 } };
     assert_eq!(machine.apply(&alarm(true, 7, 9)), unknown);
 }
+
+#[test]
+fn number_of_alarms_is_limited() {
+    let (mut machine, max) = (KeysMachine::new(), quorate_models::keys::ALARMS_MAX);
+    let alarm = |activate, member| Command::Alarm { activate, member, alarm: 1 };
+    let accepted = KeysResult::Alarm { revision: Revision(1) };
+    for member in (0..max).chain([0]) {
+        assert_eq!(machine.apply(&alarm(true, member)), accepted);
+    }
+    let full = KeysResult::Rejected { revision: Revision(1), error: KeysError::TooManyAlarms { max } };
+    assert_eq!(machine.apply(&alarm(true, max)), full);
+    assert_eq!(machine.apply(&alarm(false, 0)), accepted);
+    assert_eq!(machine.apply(&alarm(true, max)), accepted);
+}

@@ -52,6 +52,7 @@ impl MemberList {
             list.members.insert(id, member);
         }
         list.removed.extend(r.list(FieldDecoder::id)?);
+        list.check_limits().map_err(|_| MembershipDecodeError)?;
         r.finish(list)
     }
 }
