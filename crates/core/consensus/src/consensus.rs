@@ -103,6 +103,8 @@ pub struct Consensus {
     /// The role, term and leader ID for which the current election timeout was drawn.
     timeout_drawn_for: (StateRole, u64, u64),
     election_timeout_ticks: usize,
+    /// The time that this member waits after its election timeout before it campaigns.
+    campaign_delay_ticks: usize,
 }
 
 impl Consensus {
@@ -154,6 +156,7 @@ impl Consensus {
             node,
             timeouts,
             election_timeout_ticks,
+            campaign_delay_ticks: 0,
         };
         consensus.finish_input();
         Ok(consensus)
@@ -166,6 +169,14 @@ impl Consensus {
         let would_campaign = raft.state != StateRole::Leader
             && raft.promotable()
             && raft.election_elapsed + 1 >= self.election_timeout_ticks;
+        if would_campaign
+            && raft.election_elapsed + 1 < self.election_timeout_ticks + self.campaign_delay_ticks
+        {
+            // Time must still pass, or this member would keep rejecting candidates in favour of its old
+            // leader.
+            self.node.raft.election_elapsed += 1;
+            return;
+        }
         // If this tick would start an election that is not allowed yet, skip it and try again on the next
         // one.
         let should_tick = !would_campaign || self.may_campaign();
@@ -175,6 +186,12 @@ impl Consensus {
         }
         self.finish_input();
         self.observe_changes(before, would_campaign && should_tick);
+    }
+
+    /// Makes this member wait `timeouts` more election timeouts before each campaign, so that another member
+    /// wins if one can. It still votes, and still accepts a leadership transfer.
+    pub fn set_campaign_delay(&mut self, timeouts: usize) {
+        self.campaign_delay_ticks = timeouts * self.config.election_timeout_ticks;
     }
 
     /// Processes a message from a peer. If this returns an error, the message had no effect.

@@ -227,6 +227,8 @@ pub enum Frame {
     NotNeededForQuorum { term: Term },
     /// Sent periodically by a member whose apply is paused, and in response by one whose apply is not.
     ApplyStatus(ApplyStatus),
+    /// The sender has stopped making progress (`true`) or has resumed (`false`).
+    Stalled(bool),
 }
 
 /// An error from decoding a frame.

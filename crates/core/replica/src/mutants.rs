@@ -37,6 +37,10 @@ pub enum Mutant {
     ForgetRemoved,
     /// A member that returns with an empty data directory is admitted as its previous incarnation.
     CountAWipedVote,
+    /// A stalled leader transfers leadership to members that are stalled too.
+    IgnorePeerStalls,
+    /// A stalled member campaigns as early as the others.
+    CampaignWhileStalled,
     /// A learner is promoted regardless of how much of the log it has.
     PromoteTooEarly,
     /// A removed member exits immediately, whether or not the others know of its removal.

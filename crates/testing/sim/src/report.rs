@@ -86,6 +86,8 @@ mod planted {
         ("ignore-lost-log", Mutant::Member(Member::IgnoreLostLog)),
         ("ignore-feature-versions", Mutant::Member(Member::IgnoreFeatureVersions)),
         ("forget-feature-versions", Mutant::Member(Member::ForgetFeatureVersions)),
+        ("ignore-peer-stalls", Mutant::Member(Member::IgnorePeerStalls)),
+        ("campaign-while-stalled", Mutant::Member(Member::CampaignWhileStalled)),
         ("admit-every-join", Mutant::Member(Member::AdmitEveryJoin)),
         ("keep-abandoned-requests", Mutant::Member(Member::KeepAbandonedRequests)),
         ("commit-before-entries", Mutant::Member(Member::CommitBeforeEntries)),
@@ -182,6 +184,8 @@ impl Mutant {
                         | Member::FreeLogEarly
                         | Member::KeepLeaseClock
                         | Member::ConfirmLeaseAlone
+                        | Member::IgnorePeerStalls
+                        | Member::CampaignWhileStalled
                         | Member::AdmitEveryJoin
                         | Member::IgnoreLostLog
                         | Member::TrustOneVoteWrite

@@ -135,6 +135,7 @@ impl Frame {
             Self::FeatureVersion(feature_version) => w.header(21).u16(feature_version.0),
             Self::DiskSpace(space) => w.header(22).u8(*space as u8),
             Self::NotNeededForQuorum { term } => w.header(23).u64(term.0),
+            Self::Stalled(is_stalled) => w.header(24).flag(*is_stalled),
             Self::Token(token) => w.header(TOKEN).u128(token.0),
             Self::ApplyStatus(status) => w.header(APPLY_STATUS).apply_status(status),
         }
@@ -247,6 +248,7 @@ impl Frame {
             21 => Self::FeatureVersion(FeatureVersion(r.u16()?)),
             22 => Self::DiskSpace(DiskSpace::from_byte(r.u8()?).ok_or(FrameError::Body(kind))?),
             23 => Self::NotNeededForQuorum { term: Term(r.u64()?) },
+            24 => Self::Stalled(r.u8()? == 1),
             TOKEN => Self::Token(PeerToken(r.u128()?)),
             APPLY_STATUS => Self::ApplyStatus(r.apply_status()?),
             _ => return Err(FrameError::Kind(kind)),

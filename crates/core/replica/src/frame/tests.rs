@@ -72,6 +72,7 @@ fn samples() -> Vec<Frame> {
         Frame::FeatureVersion(FeatureVersion(2)),
         Frame::DiskSpace(DiskSpace::Full),
         Frame::NotNeededForQuorum { term: Term(3) },
+        Frame::Stalled(true),
         Frame::Token(PeerToken(1 << 100 | 7)),
     ]
 }

@@ -181,6 +181,9 @@ pub enum LogInput {
     OfferRejected { member: MemberId },
     /// A stage failed permanently.
     Failed { reason: String },
+    /// The watchdog found that a part of this member makes no progress (`true`), or that all parts do again
+    /// (`false`).
+    Stalled(bool),
     /// The member is shutting down. If it is the leader, it transfers leadership first.
     Stop,
 }

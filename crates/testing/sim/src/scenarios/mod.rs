@@ -22,6 +22,7 @@ mod panics;
 mod queues;
 mod reads;
 mod snapshots;
+mod stalls;
 mod watches;
 
 use quorate_models::keys::{RangeResult, Value};
@@ -140,6 +141,7 @@ pub const ALL: &[&[Scenario]] = &[
     auth::ALL,
     feature_versions::ALL,
     elections::ALL,
+    stalls::ALL,
     members::ALL,
     joins::ALL,
     force_new_cluster::ALL,

@@ -5,6 +5,7 @@ use quorate_ids::{MemberId, Monotonic};
 
 use super::outbox::Outbox;
 use super::space::DiskSpaceTracker;
+use super::stalls::{PeerProgress, StallTracker};
 use super::{LogLoopConfig, is_leader};
 use crate::frame::{Frame, Priority};
 use crate::pipeline::Effect;
@@ -58,14 +59,14 @@ impl LeadershipHandover {
         }
     }
 
-    /// Transfers leadership to the most up-to-date follower if this leader is shutting down, its disk has
-    /// stalled, or its disk is full while a majority has space.
+    /// Transfers leadership to the best follower if this leader is shutting down, is stalled, or has a full
+    /// disk while a majority has space. Steady progress counts first, then the length of the log.
     pub fn step_down_if_needed(
         &mut self,
         consensus: &mut Consensus,
         membership: &Membership,
         space: &DiskSpaceTracker,
-        is_disk_stalled: bool,
+        stalls: &StallTracker,
         now: Monotonic,
         out: &mut Outbox,
     ) {
@@ -74,21 +75,27 @@ impl LeadershipHandover {
             return self.allow_shutdown(out);
         }
         let full = space.is_full() && space.majority_has_space(consensus, &membership.voters);
-        let must_step_down = self.shutting_down || is_disk_stalled || full;
+        let must_step_down = self.shutting_down || stalls.is_stalled() || full;
         if !must_step_down || self.last_attempt.is_some_and(|at| now.since(at) < self.election_timeout_nanos)
         {
             return;
         }
+        let is_improvement = |id| {
+            self.shutting_down
+                || stalls.should_yield_to(id, now)
+                || (full && stalls.progress_of(id, now) != PeerProgress::Stalled)
+        };
         let status = consensus.status();
         let candidates = status.progress.iter().filter(|&(&id, follower)| {
             id != self.local_id
                 && membership.is_voter(id)
                 && follower.recent_active
                 && (!full || space.has_enough(id))
+                && is_improvement(id)
         });
-        match candidates.max_by_key(|(_, follower)| follower.matched) {
+        match candidates.max_by_key(|&(&id, follower)| (stalls.progress_of(id, now), follower.matched)) {
             Some((&to, _)) => {
-                tracing::info!(%to, stopping = self.shutting_down, full, "transferring leadership");
+                tracing::info!(%to, stopping = self.shutting_down, full, stalled = stalls.is_stalled(), "transferring leadership");
                 self.transfer(to, consensus, now);
             }
             None => self.allow_shutdown(out),

@@ -27,6 +27,7 @@ mod replication;
 mod skips;
 mod snapshots;
 mod space;
+mod stalls;
 mod startup;
 mod status;
 mod ticker;
@@ -53,6 +54,7 @@ use self::recovery::Recovery;
 pub use self::skips::skipped_by;
 use self::snapshots::SnapshotTracker;
 use self::space::DiskSpaceTracker;
+use self::stalls::StallTracker;
 use self::startup::Startup;
 use self::status::StatusPublisher;
 use self::ticker::Ticker;
@@ -74,6 +76,10 @@ use crate::pipeline::{ApplyInput, CurrentTime, Effect, LeaderQuery, LogInput, St
 use crate::request::{ReplicaStatus, RequestError};
 use crate::statistics::ReplicationStatistics;
 
+/// A stalled member waits this many more election timeouts before it campaigns. It cannot refrain entirely,
+/// because all members may be stalled, or only this one may have the entries that a leader needs.
+const STALLED_CAMPAIGN_DELAY_TIMEOUTS: usize = 5;
+
 /// The stage that runs Raft. Inputs arrive through [`Self::step`], and [`Self::run_iteration`] runs one
 /// iteration.
 pub struct LogLoop {
@@ -94,6 +100,7 @@ pub struct LogLoop {
     versions: VersionGate,
     snapshots: SnapshotTracker,
     space: DiskSpaceTracker,
+    stalls: StallTracker,
     table_hashes: DivergenceDetector,
 
     // This member.
@@ -132,6 +139,7 @@ impl LogLoop {
             versions: VersionGate::new(&config, versions),
             snapshots: SnapshotTracker::default(),
             space: DiskSpaceTracker::new(&config),
+            stalls: StallTracker::new(&config),
             table_hashes: DivergenceDetector::default(),
             ticker: Ticker::new(&config, now.monotonic),
             startup: Startup::new(&config, membership.membership_state(), &consensus, now.monotonic),
@@ -270,6 +278,7 @@ impl LogLoop {
                 self.snapshot_installed(point, members, &non_empty_tables, now);
             }
             LogInput::Failed { reason } => self.fail(reason),
+            LogInput::Stalled(is_stalled) => self.stalls.record_watchdog_report(is_stalled),
 
             // Disk space.
             LogInput::NoSpace => self.space.set_wal_blocked(true),
@@ -294,12 +303,13 @@ impl LogLoop {
     pub fn run_iteration(&mut self, now: CurrentTime) -> Vec<StageOutput> {
         if self.participates_in_raft() {
             self.recover(now);
+            self.update_stalls(now);
             self.tick(now);
             self.handover.step_down_if_needed(
                 &mut self.consensus,
                 self.membership.raft_membership(),
                 &self.space,
-                self.wal.is_stalled(now.monotonic),
+                &self.stalls,
                 now.monotonic,
                 &mut self.out,
             );
@@ -365,6 +375,13 @@ impl LogLoop {
             }
         }
         self.membership.poll_for_removal(self.has_leader(), now.monotonic, &mut self.out);
+    }
+
+    fn update_stalls(&mut self, now: CurrentTime) {
+        let is_wal_stalled = self.wal.is_stalled(now.monotonic);
+        self.stalls.update(is_wal_stalled, self.membership.membership_state(), now.monotonic, &mut self.out);
+        let holds_back = self.stalls.is_stalled() && !planted!(CampaignWhileStalled);
+        self.consensus.set_campaign_delay(if holds_back { STALLED_CAMPAIGN_DELAY_TIMEOUTS } else { 0 });
     }
 
     fn update_space(&mut self, now: CurrentTime) {

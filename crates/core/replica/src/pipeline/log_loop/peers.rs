@@ -58,6 +58,7 @@ impl LogLoop {
             Frame::NotNeededForQuorum { term } if term == self.consensus.leadership().2 => {
                 self.space.record_exemption(now.monotonic);
             }
+            Frame::Stalled(is_stalled) => self.stalls.record_peer_report(from, is_stalled, now.monotonic),
             Frame::Hashes { index, hash } => {
                 self.consensus.record_peer_commit(index);
                 self.compare_table_hash(from, index, hash);

@@ -89,6 +89,12 @@ impl Script {
         self.world.oracle.expect_skip(keys::encode(command));
     }
 
+    /// Reports a stall or its end to the member's log loop, as the watchdog does.
+    pub fn report_stall(&mut self, member: usize, is_stalled: bool) -> CheckResult {
+        self.trace(|| format!("the watchdog of m{member} reports: stalled = {is_stalled}"));
+        self.world.enqueue_input(member, StageInput::Log(LogInput::Stalled(is_stalled)))
+    }
+
     /// Replaces the current network partition with `shape`.
     pub fn partition(&mut self, shape: &PartitionShape) {
         self.trace(|| format!("{shape:?}"));
