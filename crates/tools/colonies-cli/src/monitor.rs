@@ -73,7 +73,7 @@ impl MonitorArgs {
             listener.with_context(|| format!("COLONIES_MONITOR_PORT: cannot listen on port {port}"))?;
         info!(Port = port, "Monitoring: GET /metrics");
         let cache = Arc::new(StatisticsCache { session, key, interval, last: Mutex::default() });
-        let mut signals = StopSignals::install()?;
+        let mut signals = StopSignals::install_for_server()?;
         tokio::select! {
             () = serve(&listener, &cache) => {}
             _ = signals.next() => {}

@@ -176,7 +176,7 @@ async fn serve(
     settings: &facade::Settings,
     target: Option<history::HistoryTarget>,
 ) -> anyhow::Result<ExitCode> {
-    let mut signals = StopSignals::install()?;
+    let mut signals = StopSignals::install_for_server()?;
     let server = facade::Server::start(settings)?;
     info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
     if !settings.etcd_tls.has_certificate()

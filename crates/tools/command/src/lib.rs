@@ -6,6 +6,8 @@
 #![deny(unsafe_code)]
 
 pub mod command_line;
+#[allow(unsafe_code, reason = "exits the process without running exit handlers")]
+mod exit_deadline;
 pub mod logging;
 #[allow(unsafe_code, reason = "calls the C allocator to release free memory")]
 pub mod memory;

@@ -4,16 +4,24 @@
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing::{debug, error, info, warn};
 
+use crate::exit_deadline::ExitDeadline;
+
+/// The time after which a server that is shutting down exits regardless. It is shorter than the 30 s after
+/// which Kubernetes sends SIGKILL by default.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+
 /// Listeners for the signals that request shutdown.
 pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
+    deadline: Option<ExitDeadline>,
 }
 
 impl StopSignals {
@@ -22,7 +30,15 @@ impl StopSignals {
         Ok(Self {
             terminate: signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?,
             interrupt: signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?,
+            deadline: None,
         })
+    }
+
+    /// Like [`Self::install`], but a signal also ends the process within a bounded time, even if no other
+    /// thread ever runs again.
+    pub fn install_for_server() -> anyhow::Result<Self> {
+        let signals = Self::install()?;
+        Ok(Self { deadline: Some(ExitDeadline::start(SHUTDOWN_TIMEOUT)?), ..signals })
     }
 
     /// Waits for the next signal and returns its name.
@@ -35,6 +51,9 @@ impl StopSignals {
 
     /// Runs the graceful shutdown `stop` to completion. A further signal exits the process immediately.
     pub async fn stop_with(&mut self, stop: impl Future<Output = ()>) -> ExitCode {
+        if let Some(deadline) = &self.deadline {
+            deadline.begin_shutdown();
+        }
         tokio::select! {
             () = stop => ExitCode::SUCCESS,
             name = self.next() => {
@@ -59,7 +78,7 @@ pub fn serve(
 ) -> anyhow::Result<ExitCode> {
     raise_open_file_limit();
     crate::memory::start_trimming();
-    runtime()?.block_on(async { work(&mut StopSignals::install()?).await })
+    runtime()?.block_on(async { work(&mut StopSignals::install_for_server()?).await })
 }
 
 /// Logs why a member stopped on its own, and returns the exit status. As in etcd, a removed member exits

@@ -80,7 +80,7 @@ fn run(startup: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
 }
 
 async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
-    let mut signals = StopSignals::install()?;
+    let mut signals = StopSignals::install_for_server()?;
     let node = tokio::select! {
         started = eventstore::start(settings) => started?,
         signal = signals.next() => {

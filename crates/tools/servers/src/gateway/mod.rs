@@ -82,7 +82,7 @@ fn run(start: &GatewayStartArgs) -> anyhow::Result<ExitCode> {
     logging::install(&logging::stderr_settings(LevelFilter::INFO, Format::Json))?;
     process::raise_open_file_limit();
     process::runtime()?.block_on(async {
-        let mut signals = StopSignals::install()?;
+        let mut signals = StopSignals::install_for_server()?;
         let members = members(start).await?;
         let listener = TcpListener::bind(&start.listen_addr)
             .await
