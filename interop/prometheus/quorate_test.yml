@@ -72,6 +72,12 @@ tests:
       - {expr: 'count by (job) (ALERTS{alertname="QuorateDiskFull",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
   - interval: 1m
     input_series:
+      - {series: 'quorate_stalled{job="quorate-ill",instance="m1",component="wal"}', values: 0x80 1x9}
+      - {series: 'quorate_stalled{job="quorate-well",instance="m1",component="wal"}', values: 1x80 0x9}
+    promql_expr_test:
+      - {expr: 'count by (job) (ALERTS{alertname="QuorateMemberStalled",alertstate="firing"})', eval_time: 90m, exp_samples: *ill}
+  - interval: 1m
+    input_series:
       - {series: 'etcd_debugging_server_alarms{job="quorate-ill",instance="m1",alarm_type="NOSPACE"}', values: 1x90}
       - {series: 'etcd_debugging_server_alarms{job="quorate-well",instance="m1",alarm_type="NOSPACE"}', values: 1x88 stale}
     promql_expr_test:

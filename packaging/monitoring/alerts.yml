@@ -65,6 +65,13 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
           description: "Free disk space. See 'A full disk' in docs/troubleshooting.md."
+      - alert: QuorateMemberStalled
+        expr: quorate_stalled{job=~".*quorate.*"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} makes no progress in {{ $labels.component }}."
+          description: "Check its disk and its log. See 'A stalled member' in docs/troubleshooting.md."
       - alert: QuorateAlarm
         expr: max by (job, alarm_type) (etcd_debugging_server_alarms{job=~".*quorate.*"}) == 1
         labels: {severity: critical}

@@ -324,6 +324,9 @@ impl BalsaState {
     }
 
     pub(super) async fn readyz(&self) -> Result<BalsaResponse, BalsaResponse> {
+        self.handle
+            .check_progress()
+            .map_err(|stall| BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, stall))?;
         match tokio::time::timeout(READY_TIMEOUT, self.handle.read_index()).await {
             Ok(Ok(_)) => Ok(BalsaResponse::ok(&json!({ "status": "ok" }))),
             Ok(Err(error)) => Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, error)),

@@ -224,8 +224,12 @@ impl ColoniesState {
             // Browsers send a CORS preflight request before a cross-origin call.
             (&Method::OPTIONS, _) => return envelope::preflight_response(),
             (_, "/health") => {
+                let stalled = |stall: quorate_member::Stall| ColoniesError::new(503, stall.to_string());
                 return self
-                    .check_bootstrapped()
+                    .handle
+                    .check_progress()
+                    .map_err(stalled)
+                    .and_then(|()| self.check_bootstrapped())
                     .map_or_else(|error| envelope::error_response(&error), |()| envelope::healthy());
             }
             (_, "/pubsub") if websocket::is_upgrade_request(request.headers()) => {

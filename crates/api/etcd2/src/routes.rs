@@ -166,6 +166,7 @@ impl Etcd2Thread {
             return Ok(not_found());
         }
         match head.uri.path() {
+            "/health" => Ok(self.health().await),
             "/version" => Ok(text_response(VERSION_04)),
             "/v1/leader" | "/v2/leader" => self.leader_text().await,
             "/v1/machines" | "/v1/peers" | "/v2/machines" | "/v2/peers" => Ok(self.machines_text().await),
@@ -184,6 +185,18 @@ impl Etcd2Thread {
             }
             _ => Ok(not_found()),
         }
+    }
+
+    /// Reports whether this machine can serve requests, in the format of later etcd versions. etcd 0.4 has no
+    /// such endpoint.
+    async fn health(&self) -> Response<Body> {
+        let reason = match self.handle().check_progress() {
+            Ok(()) => self.handle().read_index().await.err().map(|error| error.to_string()),
+            Err(stall) => Some(stall.to_string()),
+        };
+        let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        let (healthy, reason) = (reason.is_none(), quoted(reason.unwrap_or_default()));
+        reply(status, JSON, format!(r#"{{"health":"{healthy}","reason":{reason}}}"#))
     }
 
     /// Adds the cluster ID header, which etcd 2.x includes in its responses.

@@ -16,7 +16,7 @@ const QUEUED_BYTES_MAX: usize = 1024;
 
 impl Etcd3Thread {
     fn serving_status(&self) -> ServingStatus {
-        if self.handle().status().failed.is_none() {
+        if self.handle().status().failed.is_none() && self.handle().check_progress().is_ok() {
             ServingStatus::Serving
         } else {
             ServingStatus::NotServing

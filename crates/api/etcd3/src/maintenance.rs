@@ -37,6 +37,7 @@ impl CallContext<'_> {
             errors.push(format!("memberID:{member} alarm:{} {}", alarm.name, alarm.description));
         }
         errors.extend(status.failed);
+        errors.extend(self.handle().check_progress().err().map(|stall| stall.to_string()));
         if status.no_space {
             errors.push("the disk is full".to_owned());
         }

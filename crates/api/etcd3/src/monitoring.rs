@@ -129,6 +129,9 @@ impl Etcd3State {
     }
 
     async fn unhealthy_reason(&self, serializable: bool, excluded: &[&str]) -> Option<String> {
+        if let Err(stall) = self.handle.check_progress() {
+            return Some(stall.to_string());
+        }
         let alarms = keys::alarms(&self.handle.store().read());
         for (_, alarm) in alarms {
             let name = if alarm == ALARM_NO_SPACE { "NOSPACE" } else { "CORRUPT" };
@@ -159,6 +162,10 @@ impl Etcd3State {
 
     async fn run_check(&self, check: HealthCheck) -> Result<(), String> {
         let status = self.handle.status();
+        // These checks could block during a stall. Liveness is not affected, because a stall may end by itself.
+        if matches!(check, HealthCheck::DataCorruption | HealthCheck::LinearizableRead) {
+            self.handle.check_progress().map_err(|stall| stall.to_string())?;
+        }
         match check {
             HealthCheck::DataCorruption => {
                 let alarms = keys::alarms(&self.handle.store().read());

@@ -113,6 +113,9 @@ impl EventStoreState {
                 reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "")
             }
             "/health/live" => {
+                if let Err(stall) = self.handle.check_progress() {
+                    return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{stall}\n")));
+                }
                 let live_code = query_parameter(query, "liveCode");
                 let status = live_code.and_then(|code| StatusCode::from_bytes(code.as_bytes()).ok());
                 reply(status.unwrap_or(StatusCode::NO_CONTENT), TEXT, "")

@@ -155,6 +155,7 @@ impl Server {
         listen.traces = exporter.as_ref().map(TraceExporter::traces);
         let scheme =
             if listen.ports.last().is_some_and(|port| port.tls.is_some()) { "https" } else { "http" };
+        listen.event_loops = member.event_loops.clone();
         let member = quorate_member::start(member)?;
         api_binder.bind(&member)?;
         let serving = listener::serve(listen)?;

@@ -11,13 +11,15 @@
 //! - All calls block. Callers that must not block run them on a dedicated thread.
 
 mod memory;
+mod overlay;
 mod real;
 mod swap;
 
 use std::io;
 use std::sync::Arc;
 
-pub use memory::MemoryDisk;
+pub use memory::{BlockedSyncs, MemoryDisk};
+pub use overlay::OverlayDisk;
 pub use real::{RealDisk, create_private_dir};
 pub use swap::lock_memory;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 
 use crate::{Disk, File, FileInfo, OpenMode};
 
@@ -17,6 +17,24 @@ pub struct MemoryDisk {
     /// The limit on the total size of all files in bytes, if any. When there is a limit, this lock is held
     /// while a file grows.
     capacity: Arc<Mutex<Option<u64>>>,
+    sync_gate: Arc<SyncGate>,
+}
+
+#[derive(Default)]
+struct SyncGate {
+    /// The syncs of the files whose paths start with this wait.
+    blocked_prefix: Mutex<Option<String>>,
+    opened: Condvar,
+}
+
+/// Blocks syncs until it is dropped; see [`MemoryDisk::block_syncs`].
+pub struct BlockedSyncs(Arc<SyncGate>);
+
+impl Drop for BlockedSyncs {
+    fn drop(&mut self) {
+        *self.0.blocked_prefix.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.0.opened.notify_all();
+    }
 }
 
 impl std::fmt::Debug for MemoryDisk {
@@ -35,6 +53,15 @@ impl MemoryDisk {
     /// `StorageFull`.
     pub fn set_capacity(&self, bytes: u64) {
         *self.capacity.lock().unwrap_or_else(PoisonError::into_inner) = Some(bytes);
+    }
+
+    /// Simulates a disk that hangs: syncs of the files whose paths start with `prefix` do not return until
+    /// the result is dropped.
+    #[must_use]
+    pub fn block_syncs(&self, prefix: &str) -> BlockedSyncs {
+        *self.sync_gate.blocked_prefix.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(prefix.to_owned());
+        BlockedSyncs(self.sync_gate.clone())
     }
 
     fn used_bytes(&self) -> u64 {
@@ -81,14 +108,18 @@ impl Disk for MemoryDisk {
                     format!("{path}: file already exists"),
                 ));
             }
-            return Ok(Arc::new(MemoryFile { contents: existing.clone(), disk: self.clone() }));
+            return Ok(Arc::new(MemoryFile {
+                contents: existing.clone(),
+                path: path.to_owned(),
+                disk: self.clone(),
+            }));
         }
         if !mode.create && !mode.create_new {
             return Err(not_found(path));
         }
         let contents = Arc::new(FileContents::default());
         files.insert(path.to_owned(), contents.clone());
-        Ok(Arc::new(MemoryFile { contents, disk: self.clone() }))
+        Ok(Arc::new(MemoryFile { contents, path: path.to_owned(), disk: self.clone() }))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<FileInfo>> {
@@ -135,6 +166,8 @@ impl Disk for MemoryDisk {
 
 struct MemoryFile {
     contents: Arc<FileContents>,
+    /// The path under which the file was opened.
+    path: String,
     disk: MemoryDisk,
 }
 
@@ -162,6 +195,11 @@ impl File for MemoryFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        let gate = &self.disk.sync_gate;
+        let prefix = gate.blocked_prefix.lock().unwrap_or_else(PoisonError::into_inner);
+        drop(gate.opened.wait_while(prefix, |prefix| {
+            prefix.as_ref().is_some_and(|prefix| self.path.starts_with(prefix))
+        }));
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use quorate_tls::{TlsAcceptor, TlsConnector};
 use crate::observer::Observer;
 use crate::runtime::PeerHttp;
 use crate::socket::ListenAddress;
+use crate::watchdog::EventLoops;
 
 /// The default disk reserve. It covers two WAL segments, both memtables, and the most space that rewriting a
 /// store segment can need.
@@ -143,6 +144,8 @@ pub struct Config {
     /// A hook with which tests plant panics. No server setting maps to it.
     #[doc(hidden)]
     pub fault_hook: Option<Arc<dyn FaultHook>>,
+    /// The network threads that the member's watchdog watches. The member adds its own.
+    pub event_loops: EventLoops,
 }
 
 impl Config {
@@ -186,6 +189,7 @@ impl Config {
             force_new_cluster: false,
             observer: None,
             fault_hook: None,
+            event_loops: EventLoops::default(),
         }
     }
 
@@ -194,5 +198,12 @@ impl Config {
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout
+    }
+
+    /// Returns how long a part of the member may make no progress before the member counts as stalled: five
+    /// election timeouts, and at least 5 s.
+    #[must_use]
+    pub fn stall_timeout(&self) -> Duration {
+        Duration::from_secs(5).max(5 * self.election_timeout)
     }
 }

@@ -33,6 +33,7 @@ use crate::metrics::Metrics;
 use crate::runtime::{BlockingPool, Inbox, InboxFull, LogQueue, runs_stages_inline};
 use crate::shutdown_drain::ShutdownDrain;
 use crate::waiters::{PendingRequests, RequestWaiter, SharedRead, WaiterSelector};
+use crate::watchdog::Stall;
 
 /// How long a read of a corrupt record waits for a peer's copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +56,8 @@ pub(crate) struct SharedMemberState {
     pub sequence: AtomicU64,
     pub pending: Mutex<PendingRequests>,
     pub status: RwLock<ReplicaStatus>,
+    /// Published by the watchdog and not as part of `status`, because the log loop may be what is stalled.
+    pub stall: Mutex<Option<Stall>>,
     pub members: RwLock<Arc<Vec<Member>>>,
     /// The same list as `members`, including the record of removed members.
     pub member_list: RwLock<Arc<MemberList>>,
@@ -157,6 +160,12 @@ impl MemberHandle {
         status
     }
 
+    /// Returns an error while a part of this member makes no progress. A health check must call this before
+    /// it reads the tables or waits for the log, either of which may block during a stall.
+    pub fn check_progress(&self) -> Result<(), Stall> {
+        locked(&self.shared.stall).clone().map_or(Ok(()), Err)
+    }
+
     /// Returns the members of the cluster as this member knows them. The list may be stale.
     #[must_use]
     pub fn members(&self) -> Arc<Vec<Member>> {
@@ -208,7 +217,7 @@ impl MemberHandle {
 
     /// Proposes a membership change and waits until this member has applied it.
     pub async fn change_membership(&self, request: MembershipRequest) -> Result<Vec<Member>, RequestError> {
-        check_size(request.encode().len(), COMMAND_BYTES_MAX)?;
+        request.check_limits().map_err(|reason| RequestError::Rejected { reason })?;
         let applied = self.submit_proposal(|seq| LogInput::ChangeMembership { seq, request }).await?;
         match applied.reply {
             ProposalResult::Members(members) => Ok(members),

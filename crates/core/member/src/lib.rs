@@ -17,6 +17,7 @@ mod runtime;
 mod shutdown_drain;
 mod socket;
 mod waiters;
+mod watchdog;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
 pub use handle::MemberHandle;
@@ -29,8 +30,9 @@ pub use quorate_ids::UnsupportedFormat;
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use runtime::{
     BootstrapError, HttpConnection, InitialMembers, LOCK_FILE, PeerHttp, RunningMember, StartError,
-    StopReason, bootstrap_from_backup, bootstrap_from_commands, check_data_format, enable_inline_stages,
-    has_data, lock_dir, start, with_current_subscriber,
+    StopReason, StoppedMember, StoppedMemberError, bootstrap_from_backup, bootstrap_from_commands,
+    check_data_format, enable_inline_stages, has_data, lock_dir, start, with_current_subscriber,
 };
 pub use shutdown_drain::ShutdownDrain;
 pub use socket::{ListenAddress, RemoteAddress, Socket, SocketFile, listen_on_unix};
+pub use watchdog::{Component, EventLoops, Stall, WatchedEventLoop};

@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod command_kinds;
+mod entry_summary;
 pub mod envelope;
 pub mod event;
 mod fields;
@@ -22,6 +23,7 @@ mod request;
 mod small_file;
 mod statistics;
 
+pub use entry_summary::EntrySummary;
 pub use event::MemberEvent;
 pub use log_view::{LogContent, LogEntry, LogView};
 pub use membership::{Member, MemberList, MembershipRequest};

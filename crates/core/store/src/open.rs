@@ -73,6 +73,13 @@ impl Store {
         }
     }
 
+    /// Returns the log index of a generation's checkpoint, without loading the tables or writing anything.
+    /// Returns `None` if the manifest is missing or unreadable.
+    #[must_use]
+    pub fn read_checkpoint_index(disk: &dyn Disk, generation: u64) -> Option<quorate_ids::LogIndex> {
+        Some(Manifest::read(disk, generation).ok()??.manifest.meta.applied_index)
+    }
+
     /// Creates an empty store on an in-memory disk, for tests and memory-only members.
     #[must_use]
     pub fn in_memory() -> Self {

@@ -7,6 +7,7 @@ mod payment_channels;
 mod ports;
 mod snet_embedded;
 mod snet_settings;
+mod stalls;
 #[cfg(target_os = "linux")]
 mod threads;
 mod traces;

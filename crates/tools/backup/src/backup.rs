@@ -1,4 +1,4 @@
-//! `quorate backup`: saves all data of a running cluster to a single file.
+//! `quorate backup`: saves all data of a running cluster or of a stopped member to a single file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
@@ -13,6 +13,8 @@ use quorate_admin::backup::{PATH, PAUSED_HEADER};
 use quorate_command::remote::{self, RemoteCluster};
 use quorate_command::{command_line, print, process};
 
+use crate::offline::{self, OfflineSource};
+
 /// The maximum length of an error response body that is read.
 const ERROR_BODY_BYTES_MAX: usize = 4096;
 
@@ -21,6 +23,10 @@ const ERROR_BODY_BYTES_MAX: usize = 4096;
 /// The backup contains every write that was acknowledged before the command started. The cluster continues to
 /// serve requests. Use 'quorate restore' to create a data directory from the backup. Protect the file as you
 /// would a member's data directory.
+///
+/// With --data-dir, the backup is taken from the directory of a stopped member, which is not modified. It
+/// contains that member's last checkpoint and every later entry of its log, committed or not. It lacks the
+/// writes that the member had not received.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-backup", bin_name = "quorate backup", after_help = remote::HELP)]
 pub struct BackupArgs {
@@ -31,6 +37,15 @@ pub struct BackupArgs {
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
     #[arg(env = "QUORATE_BACKUP_FROM", hide_env_values = true)]
     from: String,
+    /// Back up the stopped member with this data directory, instead of a running cluster
+    #[arg(long, value_name = "DIR", conflicts_with = "from")]
+    data_dir: Option<PathBuf>,
+    /// The stopped member's WAL directory, if it has a separate one
+    #[arg(long, value_name = "DIR", requires = "data_dir", conflicts_with = "from")]
+    wal_dir: Option<PathBuf>,
+    /// Leave out the log entry with this index and all later ones; see 'quorate dump-log'
+    #[arg(long, value_name = "INDEX", requires = "data_dir", conflicts_with = "from")]
+    before_index: Option<u64>,
 }
 
 /// Runs the command.
@@ -47,11 +62,21 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
-    let (mut from, target) = (RemoteCluster::parse(&args.from).context("--from")?, args.file.display());
+    let target = args.file.display();
     let mut file =
         create_private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
-    let fetched = process::runtime()?.block_on(download_backup(&mut from, &mut file));
-    fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
+    let notes = if let Some(data_dir) = &args.data_dir {
+        process::raise_open_file_limit();
+        let source =
+            OfflineSource { data_dir, wal_dir: args.wal_dir.as_deref(), before_index: args.before_index };
+        let written = offline::write_backup(&source, &mut file);
+        written.with_context(|| format!("cannot back up {} to {target}", data_dir.display()))?
+    } else {
+        let mut from = RemoteCluster::parse(&args.from).context("--from")?;
+        let fetched = process::runtime()?.block_on(download_backup(&mut from, &mut file));
+        fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
+        Vec::new()
+    };
     let backup = quorate_api_etcd3::migrate::Backup::open(File::open(temp_path)?)?;
     let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
     backup.verify()?;
@@ -59,6 +84,7 @@ fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
         .with_context(|| format!("cannot rename the backup to {target}"))?;
     File::open(args.file.with_file_name("."))?.sync_all()?;
     print::write(format!("wrote    {target}: {bytes} bytes, up to log index {index}\n").as_bytes())?;
+    notes.iter().try_for_each(|note| print::write(format!("note     {note}\n").as_bytes()))?;
     Ok(ExitCode::SUCCESS)
 }
 

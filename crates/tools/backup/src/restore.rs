@@ -13,6 +13,7 @@ use quorate_api_etcd3::migrate::{
     restore_in_place,
 };
 use quorate_command::{command_line, print};
+use quorate_server::marker::{ETCD2_PROTOCOL, ProtocolMarker};
 
 /// Create a data directory from a backup, a snapshot, or the data directory of a stopped etcd 3.
 ///
@@ -73,6 +74,9 @@ pub struct RestoreArgs {
     /// Mark all revisions before the new cluster's revision as compacted, so that watchers resynchronize
     #[arg(long)]
     mark_compacted: bool,
+    /// Create the directory for 'quorate etcd2', which refuses the directories of other commands
+    #[arg(long)]
+    etcd2: bool,
 }
 
 /// Runs the command.
@@ -98,6 +102,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     if is_backup(from) {
         return restore_from_backup(args, &target);
     }
+    ensure!(!args.etcd2, "--etcd2 applies only to a file written by 'quorate backup'");
     let keys = if is_dir {
         etcd3::open_data_dir(from, args.wal_dir.as_deref())?
     } else {
@@ -140,6 +145,9 @@ fn restore_from_backup(args: &RestoreArgs, target: &NewMember) -> anyhow::Result
     let backup = Backup::open(File::open(from)?).with_context(|| from.display().to_string())?;
     let index = backup.meta().applied_index;
     restore_backup(backup, target)?;
+    if args.etcd2 {
+        ProtocolMarker::new(ETCD2_PROTOCOL).write(&target.data_dir)?;
+    }
     let (dir, peer_url) = (target.data_dir.display(), &target.peer_url);
     let text = format!(
         "wrote    the cluster's state at log index {index} into {dir}\nstart it with the original \

@@ -11,7 +11,7 @@ use clap_complete::Shell;
 use quorate_admin_cli::{cluster, doctor, migrate};
 use quorate_api_etcd2::settings as etcd2;
 use quorate_api_etcd3::settings::{self as flags, ValueKind};
-use quorate_backup::{backup, restore};
+use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::{command_line, print};
 use quorate_ctl as ctl;
@@ -117,6 +117,7 @@ fn tree() -> Command {
             as_subcommand(migrate::MigrateArgs::command(), "migrate"),
             as_subcommand(backup::BackupArgs::command(), "backup"),
             as_subcommand(restore::RestoreArgs::command(), "restore"),
+            as_subcommand(dump_log::DumpLogArgs::command(), "dump-log"),
             as_subcommand(CompletionsArgs::command(), "completions"),
             as_subcommand(ManArgs::command(), "man"),
             Command::new("version").about("Print the version"),

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use quorate_admin_cli::{cluster, doctor, migrate};
-use quorate_backup::{backup, restore};
+use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
@@ -37,8 +37,9 @@ Commands:
   gateway      forward TCP connections to the members of a cluster; accepts etcd's flags
   cluster      show an overview of a cluster: quorate cluster info
   migrate      convert the data directory of a stopped etcd 0.4, 2.x or 3.x (v2 API)
-  backup       back up a running cluster to a file: keys, tree, jobs, streams, users
+  backup       back up a running cluster or a stopped member: keys, tree, jobs, streams, users
   restore      create a data directory from a backup, a snapshot, or a stopped etcd 3's data
+  dump-log     print the log entries in a stopped member's data directory
   completions  print a completion script for bash, zsh or fish
   man          print a manual page, or write all of them: quorate man --dir DIR
   version      print the version
@@ -104,6 +105,7 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "migrate" => migrate::main(rest),
         "backup" => backup::main(rest),
         "restore" => restore::main(rest),
+        "dump-log" => dump_log::main(rest),
         "completions" => command_tree::completions(rest),
         "man" => command_tree::man(rest),
         "version" | "--version" | "-version" => print::line(&version::text()),
@@ -122,7 +124,7 @@ fn help(topics: &[String]) -> ExitCode {
         Some("dev") => print::text(dev::USAGE),
         Some(
             command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"
-            | "restore" | "completions" | "man"),
+            | "restore" | "dump-log" | "completions" | "man"),
         ) => {
             // 'help ctl get' is equivalent to 'ctl get --help'.
             run(command, &[&topics[1..], &["--help".to_owned()]].concat())

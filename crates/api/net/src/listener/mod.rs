@@ -30,6 +30,7 @@ mod protocol;
 mod request_body;
 mod response;
 mod shutdown;
+mod stalled;
 mod threads;
 mod traced;
 mod web;
@@ -43,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response};
-use quorate_member::{ListenAddress, LogRateLimiter};
+use quorate_member::{EventLoops, ListenAddress, LogRateLimiter};
 
 use crate::fairness::{FairPool, PROPOSAL_SLOTS};
 
@@ -164,6 +165,8 @@ pub struct ListenConfig {
     pub(crate) proposals: FairPool,
     /// The tracer for requests. `None` disables tracing.
     pub traces: Option<crate::traces::Tracer>,
+    /// The set to which the network threads are added, so that the member's watchdog watches them.
+    pub event_loops: EventLoops,
     /// The rate limiter for log lines that any client can trigger.
     pub(crate) log_limiter: Arc<LogRateLimiter>,
 }
@@ -195,6 +198,7 @@ impl ListenConfig {
             trusted_hosts: Vec::new(),
             proposals: FairPool::new(PROPOSAL_SLOTS),
             traces: None,
+            event_loops: EventLoops::default(),
             log_limiter: Arc::default(),
         }
     }

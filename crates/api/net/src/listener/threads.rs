@@ -9,7 +9,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_member::{
-    ListenAddress, LogRateLimiter, RemoteAddress, enable_inline_stages, with_current_subscriber,
+    ListenAddress, LogRateLimiter, RemoteAddress, Stall, WatchedEventLoop, enable_inline_stages,
+    with_current_subscriber,
 };
 use tokio::io::DuplexStream;
 use tokio::sync::{mpsc, watch};
@@ -18,6 +19,7 @@ use super::api_set::ThreadApiCache;
 use super::connection::ConnectionHandler;
 use super::open_files;
 use super::port::{BoundPort, Listener};
+use super::stalled::respond_unavailable;
 use super::{ListenConfig, ListenPort, ShutdownSignal};
 use crate::fairness::{ClientId, FairPool, Permit};
 
@@ -106,10 +108,12 @@ impl RunningListener {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let count = if config.net_threads == 0 { cores() } else { config.net_threads };
         let mut queues = Vec::with_capacity(count);
+        let mut event_loops = Vec::with_capacity(count);
         for number in 0..count {
             let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
             let net = NetThread { config: Arc::clone(&config), stopping: stopping.clone() };
             let runtime = runtime()?;
+            event_loops.push(config.event_loops.watch(runtime.handle()));
             let thread = std::thread::Builder::new().name(format!("quorate-net-{number}"));
             listener
                 .threads
@@ -120,6 +124,7 @@ impl RunningListener {
             connections,
             log_limiter: Arc::clone(&config.log_limiter),
             queues: queues.into(),
+            event_loops: event_loops.into(),
             next: AtomicUsize::new(0),
         });
         listener.local = LocalPort(Arc::downgrade(&acceptor));
@@ -271,6 +276,21 @@ impl NetThread {
     }
 }
 
+/// Closes a connection that no network thread can serve. On a plaintext HTTP port, it sends the reason first.
+async fn reject_during_stall(
+    connection: AcceptedConnection,
+    _slot: ConnectionSlot,
+    stall: Stall,
+) -> io::Result<()> {
+    let AcceptedConnection::Socket(socket, _, port) = connection else { return Ok(()) };
+    match socket {
+        _ if port.tls.is_some() || port.raw_protocol.is_some() => {}
+        Socket::Tcp(stream) => respond_unavailable(tokio::net::TcpStream::from_std(stream)?, &stall).await,
+        Socket::Unix(stream) => respond_unavailable(tokio::net::UnixStream::from_std(stream)?, &stall).await,
+    }
+    Ok(())
+}
+
 fn cannot_serve(peer: RemoteAddress, error: &io::Error) {
     tracing::warn!(%peer, %error, "cannot serve a connection");
 }
@@ -285,6 +305,8 @@ struct AcceptingPort {
 struct ConnectionAcceptor {
     connections: FairPool,
     queues: Box<[mpsc::Sender<(AcceptedConnection, ConnectionSlot)>]>,
+    /// The thread behind each of `queues`.
+    event_loops: Box<[Arc<WatchedEventLoop>]>,
     next: AtomicUsize,
     log_limiter: Arc<LogRateLimiter>,
 }
@@ -375,12 +397,22 @@ impl ConnectionAcceptor {
         };
         let mut pending = (AcceptedConnection::Socket(socket, peer, Arc::clone(&port.port)), slot);
         while let Some(returned) = self.try_enqueue(pending) {
+            if let Some(stall) = self.stall_of_all_threads() {
+                tokio::spawn(reject_during_stall(returned.0, returned.1, stall));
+                return;
+            }
             pending = returned;
             tokio::time::sleep(HANDOFF_RETRY_INTERVAL).await;
         }
     }
 
-    /// Tries to queue a connection for a network thread. Returns the connection if all queues are full.
+    /// Returns the member's stall if no network thread can serve a connection.
+    fn stall_of_all_threads(&self) -> Option<Stall> {
+        self.event_loops.iter().map(|thread| thread.stall()).collect::<Option<Vec<_>>>()?.pop()
+    }
+
+    /// Tries to queue a connection for a network thread. Returns the connection if each thread is stalled or
+    /// has a full queue.
     fn try_enqueue(
         &self,
         mut connection: (AcceptedConnection, ConnectionSlot),
@@ -389,6 +421,9 @@ impl ConnectionAcceptor {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         for number in 0..self.queues.len() {
             let index = (first + number) % self.queues.len();
+            if self.event_loops[index].stall().is_some() {
+                continue;
+            }
             match self.queues[index].try_send(connection) {
                 Ok(()) => return None,
                 Err(TrySendError::Full(returned) | TrySendError::Closed(returned)) => connection = returned,

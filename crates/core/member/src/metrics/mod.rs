@@ -7,10 +7,12 @@ pub(crate) mod peers;
 use std::time::Duration;
 
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
-    exponential_buckets,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder, exponential_buckets,
 };
 use quorate_replica::pipeline::containment::Task;
+
+use crate::watchdog::{Component, Stall};
 
 /// A member's metrics and their registry.
 pub struct Metrics {
@@ -31,6 +33,7 @@ pub struct Metrics {
     pub apply_paused_index: IntGauge,
     pub checkpoint_failing: IntGauge,
     pub panics_contained: IntCounterVec,
+    stalled: IntGaugeVec,
     store_sync_seconds: Histogram,
     pub checkpoint_seconds: Histogram,
     commands_over_budget: IntCounter,
@@ -62,7 +65,10 @@ impl Metrics {
         let counter = |name: &str, help: &str| register(&registry, IntCounter::new(name, help));
         // The same buckets as etcd's disk histograms, starting at 1 ms.
         let seconds = |name: &str, help: &str| histogram(&registry, name, help, doubling_buckets(0.001, 14));
-        Self {
+        let stalled =
+            Opts::new("quorate_stalled", "Whether this part of the member is stalled (1) or not (0).");
+        let metrics = Self {
+            stalled: register(&registry, IntGaugeVec::new(stalled, &["component"])),
             has_leader: gauge("etcd_server_has_leader", "Whether this member knows a leader (1) or not (0)."),
             is_leader: gauge("etcd_server_is_leader", "Whether this member is the leader (1) or not (0)."),
             is_learner: gauge("etcd_server_is_learner", "Whether this member is a learner (1) or not (0)."),
@@ -170,6 +176,15 @@ impl Metrics {
             snapshots_sent: peers::SnapshotMetrics::new(&registry, "send", "To"),
             snapshots_received: peers::SnapshotMetrics::new(&registry, "receive", "From"),
             registry,
+        };
+        metrics.record_stall(None);
+        metrics
+    }
+
+    pub(crate) fn record_stall(&self, stall: Option<&Stall>) {
+        for component in Component::ALL {
+            let is_stalled = stall.is_some_and(|stall| stall.components.contains(&component));
+            self.stalled.with_label_values(&[component.label()]).set(is_stalled.into());
         }
     }
 

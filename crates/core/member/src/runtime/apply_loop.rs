@@ -56,6 +56,7 @@ impl ThreadContext {
 impl ApplyLoop {
     /// Runs one iteration on the stage's own thread and returns how long the thread may sleep.
     fn run_once(&mut self, context: &ThreadContext) -> Duration {
+        let _iteration = context.activities.apply.begin();
         self.take_inputs(context);
         self.work(context, ApplyStage::work);
         if !self.stage.has_work() && self.stage.has_background_work() {
@@ -73,6 +74,7 @@ impl ApplyLoop {
     /// Runs one iteration inline. Returns false if the stage's own thread is needed before it would wake by
     /// itself.
     fn run_once_inline(&mut self, context: &ThreadContext) -> bool {
+        let _iteration = context.activities.apply.begin();
         let started = Instant::now();
         self.take_inputs(context);
         while self.stage.has_brief_work() && started.elapsed() < INLINE_TIME_MAX {

@@ -33,7 +33,7 @@ fn existing_disk(dir: &Path) -> Option<RealDisk> {
     if dir.is_dir() { RealDisk::new(dir).ok() } else { None }
 }
 
-fn store_generations(data_dir: &Path) -> impl Iterator<Item = u64> {
+pub(super) fn store_generations(data_dir: &Path) -> impl Iterator<Item = u64> {
     let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| u64::from_str_radix(entry.file_name().to_str()?.strip_prefix("store-")?, 16).ok())

@@ -9,6 +9,7 @@
 //! - `quorate-urgent`: checkpoints for which `quorate-store` would be too slow.
 //! - `quorate-xfer`: snapshots to and from peers.
 //! - `quorate-peers`: TCP connections to peers.
+//! - `quorate-watch`: the watchdog.
 //! - `quorate-read` (several): reads of bodies that are not cached.
 //!
 //! A panic in one of them fails this member and nothing else. The log loop and the apply stage can also run
@@ -23,6 +24,7 @@ mod inbox;
 mod inline;
 mod joiner;
 mod logging;
+mod offline;
 mod peer_http;
 mod pool;
 mod pressure;
@@ -32,6 +34,7 @@ mod running;
 mod seeding;
 mod slow_apply;
 mod snapshot_metrics;
+mod stalls;
 mod start;
 mod threads;
 mod timed_disk;
@@ -45,6 +48,7 @@ pub(crate) use inbox::{Inbox, InboxFull};
 pub use inline::enable_inline_stages;
 pub(crate) use inline::{LogQueue, runs_stages_inline};
 pub use logging::with_current_subscriber;
+pub use offline::{StoppedMember, StoppedMemberError};
 pub use peer_http::{HttpConnection, PeerHttp};
 pub(crate) use pool::BlockingPool;
 pub use running::{RunningMember, StopReason};

@@ -97,6 +97,7 @@ impl RunningMember {
         context.apply.wake();
         context.shared.transfer.wake();
         for thread in self.threads.drain(..) {
+            thread.thread().unpark();
             // A panic has already been reported by the thread itself.
             let _ = thread.join();
         }

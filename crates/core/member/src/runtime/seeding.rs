@@ -21,7 +21,7 @@ pub struct InitialMembers {
 }
 
 impl InitialMembers {
-    pub(super) fn bootstrap_spec(self) -> BootstrapSpec {
+    pub(super) fn bootstrap_spec(self) -> Result<BootstrapSpec, StartError> {
         let Self { cluster, me, mut members } = self;
         let incarnation = Incarnation(random_u64());
         if let [sole_member] = &mut members[..] {
@@ -30,7 +30,9 @@ impl InitialMembers {
             sole_member.incarnation = incarnation;
         }
         let identity = MemberIdentity { cluster, member: me, incarnation };
-        BootstrapSpec::NewCluster { identity, members: MemberList::from_initial_members(members) }
+        let members = MemberList::from_initial_members(members);
+        members.check_limits().map_err(StartError::MemberLimit)?;
+        Ok(BootstrapSpec::NewCluster { identity, members })
     }
 }
 
@@ -54,7 +56,7 @@ pub fn bootstrap_from_commands<E: From<BootstrapError>>(
     commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
 ) -> Result<(), E> {
     let disks = empty_disks(config)?;
-    let bootstrap_spec = initial_members.bootstrap_spec();
+    let bootstrap_spec = initial_members.bootstrap_spec().map_err(BootstrapError::from)?;
     let mut command_error = None;
     // An error from the command iterator is returned unchanged.
     let mut commands =
@@ -73,7 +75,7 @@ pub fn bootstrap_from_backup(
     backup: Backup,
 ) -> Result<(), BootstrapError> {
     let disks = empty_disks(config)?;
-    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &initial_members.bootstrap_spec(), backup)?)
+    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &initial_members.bootstrap_spec()?, backup)?)
 }
 
 fn empty_disks(config: &Config) -> Result<Disks, BootstrapError> {

@@ -12,6 +12,7 @@ use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
 use quorate_replica::event::{MemberEvent, PeerInfo};
 use quorate_replica::joining::{JoinRejection, running_majority_lists_member};
+use quorate_replica::membership::limits::check_attributes;
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
     BootstrapSpec, OpenConfig, OpenError, ReplicaStages, complete_cluster_switch, open,
@@ -20,7 +21,7 @@ use quorate_replica::opening::{
 use quorate_replica::peering::{PeerRegistry, lost_log};
 use quorate_replica::pipeline::containment::ContainmentConfig;
 use quorate_replica::pipeline::{CheckpointThresholds, INBOX_MAX, LogInput, LogLoopConfig};
-use quorate_replica::{MemberIdentity, ReplicaStatus};
+use quorate_replica::{MemberIdentity, MembershipRejection, ReplicaStatus};
 use quorate_wal::Wal;
 use tokio::sync::watch;
 
@@ -35,11 +36,12 @@ use super::seeding::InitialMembers;
 use super::threads::{self, Clock, ThreadContext};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
-use super::{apply_loop, background, joiner, nanos};
+use super::{apply_loop, background, joiner, nanos, stalls};
 use crate::config::{Config, InitialState, JoinConfig};
 use crate::handle::{MemberHandle, SharedMemberState};
 use crate::large_commands::LargeCommandLimits;
 use crate::metrics::Metrics;
+use crate::watchdog::Activities;
 
 /// The number of threads that read uncached values from disk.
 const READ_THREADS: usize = 2;
@@ -83,6 +85,8 @@ pub enum StartError {
     /// The cluster at `url` rejected this member's join request.
     #[error("the cluster at {url} does not admit this member: {rejection}")]
     JoinRejected { url: String, rejection: JoinRejection },
+    #[error("the configured members exceed a limit: {0}")]
+    MemberLimit(MembershipRejection),
     #[error("this data directory is in use by another process")]
     InUse,
     #[error("force-new-cluster requires existing member data, but this data directory has none")]
@@ -120,6 +124,8 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
         let own_entries = config.advertise_peer_urls.iter().map(|url| (config.name.clone(), url.clone()));
         config.initial_cluster = own_entries.collect();
     }
+    check_attributes(&config.name, &config.advertise_peer_urls, &config.advertise_client_urls)
+        .map_err(StartError::MemberLimit)?;
     let disks = disks(&config)?;
     if config.force_new_cluster {
         check_majority_is_lost(&config, &disks)?;
@@ -145,19 +151,26 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     let existed = holds_data(config, disks)?;
     let bootstrap = bootstrap_config(config, disks)?;
     let metrics = Arc::new(Metrics::new());
-    let shares_disk = Arc::ptr_eq(&disks.wal, &disks.data);
-    let disk: Arc<dyn Disk> =
-        Arc::new(TimedDisk::new(disks.data.clone(), open_config.wal.dir.clone(), metrics.clone()));
+    let activities = Arc::new(Activities::default());
+    let timed = |disk: &Arc<dyn Disk>| -> Arc<dyn Disk> {
+        Arc::new(TimedDisk::new(
+            disk.clone(),
+            open_config.wal.dir.clone(),
+            metrics.clone(),
+            activities.clone(),
+        ))
+    };
+    let disk = timed(&disks.data);
     // If the log and the store share a disk, pass the same object for both. Two objects would keep two
     // reserves in the same file.
-    let wal_disk = if shares_disk { &disk } else { &disks.wal };
-    let stages = open(wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
+    let wal_disk = if Arc::ptr_eq(&disks.wal, &disks.data) { disk.clone() } else { timed(&disks.wal) };
+    let stages = open(&wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
     check_owner(config, &stages)?;
     report_initial_configuration(config, existed, &stages);
     log_tail_recovery(&stages);
     let registry =
         PeerRegistry::open(disk.clone()).map_err(StartError::io("cannot open the peer registry"))?;
-    spawn_threads(resources, stages, registry, feeds, clock, metrics)
+    spawn_threads(resources, stages, registry, feeds, clock, metrics, activities)
 }
 
 /// Returns whether a member with this configuration has existing data or a pending join. If not, its next
@@ -417,7 +430,7 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
         return if exists { Ok(None) } else { Err(StartError::NotInCluster { name, urls }) };
     };
     let cluster = cluster_id(members.iter().map(|member| member.id));
-    Ok(Some(InitialMembers { cluster, me, members }.bootstrap_spec()))
+    Ok(Some(InitialMembers { cluster, me, members }.bootstrap_spec()?))
 }
 
 /// Rejects a data directory that belongs to another member, of this or of another cluster.
@@ -450,6 +463,7 @@ fn spawn_threads(
     feeds: ChangeFeeds,
     clock: Clock,
     metrics: Arc<Metrics>,
+    activities: Arc<Activities>,
 ) -> Result<RunningMember, StartError> {
     let config = &resources.config;
     let listeners: std::io::Result<Vec<_>> =
@@ -476,6 +490,7 @@ fn spawn_threads(
         sequence: AtomicU64::new(1),
         pending: Mutex::default(),
         status: RwLock::new(ReplicaStatus::default()),
+        stall: Mutex::new(None),
         members: RwLock::new(Arc::new(stages.members.to_vec())),
         member_list: RwLock::new(Arc::new(stages.members.clone())),
         visible: watch::Sender::new(stages.apply.visible()),
@@ -503,6 +518,7 @@ fn spawn_threads(
         checkpoint: Inbox::new(usize::MAX),
         log_runner: StageSlot::default(),
         apply_runner: StageSlot::default(),
+        activities,
         transport,
         stopping: AtomicBool::new(false),
         may_stop: AtomicBool::new(false),
@@ -524,7 +540,12 @@ fn spawn_threads(
         restart: None,
     };
     let failed = || StartError::io("cannot start a member thread");
+    let (stall_timeout, event_loops) = (config.stall_timeout(), config.event_loops.clone());
     running.threads.extend([
+        threads::spawn("quorate-watch", &context, move |thread_context| {
+            stalls::run_watchdog(thread_context, stall_timeout, &event_loops)
+        })
+        .map_err(failed())?,
         threads::spawn("quorate-wal", &context, move |thread_context| {
             threads::run_writer(thread_context, log_writer)
         })

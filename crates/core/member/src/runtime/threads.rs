@@ -21,6 +21,7 @@ use super::pressure::MemtablePressure;
 use super::snapshot_metrics::SnapshotTracker;
 use super::transport::Transport;
 use crate::handle::SharedMemberState;
+use crate::watchdog::Activities;
 
 /// The interval between a stage's retries while the disk is full.
 pub const SPACE_RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -48,6 +49,7 @@ pub struct ThreadContext {
     /// The stages that any of the member's threads can run inline.
     pub log_runner: StageSlot<LogLoopRunner>,
     pub apply_runner: StageSlot<ApplyLoop>,
+    pub activities: Arc<Activities>,
     pub transport: Transport,
     pub stopping: AtomicBool,
     pub may_stop: AtomicBool,
@@ -146,6 +148,7 @@ impl LogLoopRunner {
     /// Runs one iteration. The caller must apply the entries that it passes to the apply stage, or wake the
     /// apply thread.
     fn run_once(&mut self, context: &ThreadContext) {
+        let _iteration = context.activities.log_loop.begin();
         context.shared.log.inbox.take(&mut self.inputs, Duration::ZERO);
         let now = context.clock.now();
         self.inputs.drain(..).for_each(|input| self.stage.step(input, now));

@@ -5,7 +5,9 @@ mod joining;
 mod large;
 mod membership;
 mod non_members;
+mod offline;
 mod panics;
+mod stalls;
 mod tree;
 
 use std::path::Path;
@@ -101,6 +103,16 @@ fn single_in_memory_member_writes_and_reads() {
         assert_eq!(read(&member.handle(), "k").await.as_deref(), Some("v"));
     });
     member.stop();
+}
+
+#[test]
+fn member_does_not_start_with_names_or_urls_over_the_limits() {
+    let (mut own, mut initial) = (Config::new("a"), config("a", &[("a", 0)], None));
+    own.advertise_client_urls = vec!["x".repeat(5000)];
+    initial.initial_cluster.push(("b".repeat(5000), "http://b:1".to_owned()));
+    for config in [own, initial] {
+        assert!(matches!(start(config), Err(quorate_member::StartError::MemberLimit(_))));
+    }
 }
 
 #[test]

@@ -355,7 +355,10 @@ fn invalid_membership_changes_are_rejected_with_a_reason() {
             (add(5, 2, false), MembershipRejection::IdExists),
             (add(6, port, false), MembershipRejection::PeerUrlExists),
             (
-                MembershipRequest::Update { id: MemberId(6), peer_urls: vec!["x".repeat(1_450_000)] },
+                MembershipRequest::Update {
+                    id: quorate_ids::MemberId(6),
+                    peer_urls: vec!["x".repeat(1_450_000)],
+                },
                 MembershipRejection::UrlsTooLong,
             ),
             (MembershipRequest::Remove { id: unknown }, MembershipRejection::NotFound),

@@ -8,6 +8,7 @@ mod cluster_switch;
 mod force_new_cluster;
 #[cfg(test)]
 mod merge_tests;
+mod offline;
 mod seeding;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub use cluster_switch::{
     complete as complete_cluster_switch, pending as pending_cluster_switch, record_cluster_switch,
     respond_to_offer,
 };
+pub use offline::{ReplayError, StoredLog, read_log, replay_to_checkpoint};
 pub use seeding::{SeedError, seed, seed_from};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.

@@ -15,7 +15,7 @@ const VERSION_FIELD: std::ops::Range<usize> = 8..12;
 const OTHER_VERSIONS: [(u32, &str); 2] = [(1, "unreleased build"), (99, "newer version")];
 
 /// Returns every path below `dir` with its content; a directory has none.
-fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+pub(super) fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     let mut tree = BTreeMap::new();
     for entry in std::fs::read_dir(dir).expect("the directory is readable") {
         let path = entry.expect("read the directory entry").path();

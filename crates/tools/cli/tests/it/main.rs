@@ -16,6 +16,7 @@ mod lifecycle;
 mod lost_majority;
 mod many_clients;
 mod migrate;
+mod offline;
 mod random_calls;
 mod restore;
 mod snet;

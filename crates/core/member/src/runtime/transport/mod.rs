@@ -52,6 +52,7 @@ use crate::locks::locked;
 use crate::log_rate_limiter::LogRateLimiter;
 use crate::metrics::Metrics;
 use crate::metrics::peers::FrameCounters;
+use crate::watchdog::WatchedEventLoop;
 
 pub use link::LinkError;
 pub use listening::{PeerListener, bind};
@@ -104,6 +105,7 @@ impl TransportState {
 pub struct Transport {
     state: Arc<TransportState>,
     runtime: runtime::Handle,
+    _watched: Arc<WatchedEventLoop>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
@@ -151,7 +153,8 @@ impl Transport {
             runtime.shutdown_timeout(Duration::from_millis(100));
         });
         let thread = std::thread::Builder::new().name("quorate-peers".to_owned()).spawn(run)?;
-        Ok(Self { state, runtime: handle, stop: Some(stop), thread: Some(thread) })
+        let watched = config.event_loops.watch(&handle);
+        Ok(Self { state, runtime: handle, _watched: watched, stop: Some(stop), thread: Some(thread) })
     }
 
     pub fn peer_tokens(&self) -> Arc<Mutex<PeerTokens>> {
