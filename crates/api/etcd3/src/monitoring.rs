@@ -162,7 +162,7 @@ impl Etcd3State {
 
     async fn run_check(&self, check: HealthCheck) -> Result<(), String> {
         let status = self.handle.status();
-        // These checks could block during a stall. Liveness is not affected, because a stall may end by itself.
+        // These checks could block during a stall. Liveness is unaffected, as a stall may end by itself.
         if matches!(check, HealthCheck::DataCorruption | HealthCheck::LinearizableRead) {
             self.handle.check_progress().map_err(|stall| stall.to_string())?;
         }

@@ -29,7 +29,10 @@ pub enum StoppedMemberError {
     NoData { dir: PathBuf },
     #[error("{} is not a member's data directory, but {} is", .dir.display(), .inner.display())]
     DataInSubdirectory { dir: PathBuf, inner: PathBuf },
-    #[error("{} contains no WAL; if the member has a separate WAL directory, name it with --wal-dir", .dir.display())]
+    #[error(
+        "{} contains no WAL; if the member has a separate WAL directory, name it with --wal-dir",
+        .dir.display()
+    )]
     NoWal { dir: PathBuf },
     #[error(transparent)]
     UnsupportedFormat(#[from] UnsupportedFormat),

@@ -95,7 +95,8 @@ impl LeadershipHandover {
         });
         match candidates.max_by_key(|&(&id, follower)| (stalls.progress_of(id, now), follower.matched)) {
             Some((&to, _)) => {
-                tracing::info!(%to, stopping = self.shutting_down, full, stalled = stalls.is_stalled(), "transferring leadership");
+                let (stopping, stalled) = (self.shutting_down, stalls.is_stalled());
+                tracing::info!(%to, stopping, full, stalled, "transferring leadership");
                 self.transfer(to, consensus, now);
             }
             None => self.allow_shutdown(out),
