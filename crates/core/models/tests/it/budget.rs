@@ -2,12 +2,16 @@
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, Term};
-use quorate_models::keys::{self, DeleteRange, KeysResult, Op, Put, RangeEnd, Txn};
+use quorate_models::keys::{
+    self, Compare, CompareOp, CompareTarget, DeleteRange, KeysResult, Op, Put, RangeEnd, Txn,
+};
 use quorate_models::{
     ApplyCursor, ApplyRejection, ApplyStep, ChangeFeeds, Command, CommandBudget, CommandResult,
     EntryTimestamps, Models, SLICE_RECORDS_MAX, WORK_BUDGET, table_hashes,
 };
-use quorate_store::{Store, Work, WorkKind};
+use quorate_store::{CheckpointMeta, Store, Unpaced, Work, WorkKind};
+
+use crate::machine::KeysMachine;
 
 struct Machine {
     store: Store,
@@ -22,9 +26,16 @@ struct Applied {
 
 impl Machine {
     fn new() -> Self {
-        let store = Store::in_memory();
+        let store = KeysMachine::cold().store;
         let models = Models::open(&store.read(), ChangeFeeds::new(1 << 20));
         Self { store, models, index: LogIndex::ZERO }
+    }
+
+    /// Leaves all bodies only on disk.
+    fn evict_bodies(&self) {
+        let meta = CheckpointMeta { applied_index: self.index, ..CheckpointMeta::default() };
+        let frozen = self.store.write().freeze(meta).expect("no memtable is frozen");
+        self.store.checkpoint(&frozen, &mut Unpaced).expect("the checkpoint succeeds");
     }
 
     fn apply(&mut self, command: keys::Command, budget: CommandBudget) -> Applied {
@@ -32,18 +43,22 @@ impl Machine {
         let timestamps = EntryTimestamps { index: self.index, term: Term(1), ..EntryTimestamps::default() };
         let (command, mut cursor) =
             (Command::Keys(command), ApplyCursor { budget, ..ApplyCursor::default() });
-        let mut tables = self.store.write();
-        tables.begin_command(self.index);
-        loop {
-            match self.models.apply(&mut tables, &command, &timestamps, &mut cursor) {
+        self.store.write().begin_command(self.index);
+        for _ in 0..100 {
+            let step = self.models.apply(&mut self.store.write(), &command, &timestamps, &mut cursor);
+            match step {
                 ApplyStep::Done(result) => {
                     self.models.publish(&result);
                     return Applied { result, budget: cursor.budget };
                 }
                 ApplyStep::More => {}
-                ApplyStep::NeedBodies(_) => panic!("all bodies are in memory"),
+                ApplyStep::NeedBodies(needed) => {
+                    let load = |at| (at, self.store.load(at).expect("the body loads"));
+                    cursor.loaded.extend(needed.into_iter().map(load));
+                }
             }
         }
+        panic!("the command has not finished after 100 steps");
     }
 
     fn hashes(&self) -> Vec<u128> {
@@ -117,4 +132,47 @@ fn byte_limits_grow_with_the_command() {
     let limits = Work { bytes_written: 1000, ..WORK_BUDGET };
     let budget = CommandBudget::new(limits, keys::encode(&command).len());
     assert!(matches!(Machine::new().apply(command, budget).result, CommandResult::Keys(KeysResult::Txn(_))));
+}
+
+/// Returns a transaction that compares all keys with `target`, and then puts one.
+fn compare_all(target: CompareTarget) -> keys::Command {
+    let compare =
+        Compare { key: "k".into(), end: RangeEnd::for_prefix(b"k"), op: CompareOp::NotEqual, target };
+    keys::Command::Txn(Txn {
+        compare: vec![compare],
+        success: vec![put(0, "new".into())],
+        failure: Vec::new(),
+    })
+}
+
+#[test]
+fn slices_before_the_first_change_share_one_budget() {
+    let count = 3 * SLICE_RECORDS_MAX + 10;
+    let mut machine = Machine::new();
+    machine.apply(put_keys(count), CommandBudget::default());
+    let hashes = machine.hashes();
+    // The first limit is crossed by a slice that only reads, and the second by the slice that writes.
+    for limit in [2 * SLICE_RECORDS_MAX as u64, count as u64] {
+        let budget = CommandBudget::new(Work { rows_read: limit, ..WORK_BUDGET }, 0);
+        let rejection = ApplyRejection::OverBudget { kind: WorkKind::RowsRead, limit };
+        let applied = machine.apply(compare_all(CompareTarget::Version(0)), budget);
+        assert_eq!(applied.result, CommandResult::Rejected(rejection));
+        assert_eq!(machine.hashes(), hashes);
+    }
+}
+
+#[test]
+fn later_slice_that_is_interrupted_while_bodies_are_on_disk_counts_the_same_work() {
+    const LIMIT: u64 = 50_000;
+    let mut machine = Machine::new();
+    machine.apply(put_keys(200), CommandBudget::default());
+    machine.apply(txn([put(200, vec![0; 2 * LIMIT as usize].into())]), CommandBudget::default());
+    let command = compare_all(CompareTarget::Value("other".into()));
+    let budget = CommandBudget::new(Work { bytes_read: LIMIT, ..WORK_BUDGET }, 0);
+    let warm = machine.apply(command.clone(), budget.clone());
+    machine.evict_bodies();
+    let cold = machine.apply(command, budget);
+    let rejection = ApplyRejection::OverBudget { kind: WorkKind::BytesRead, limit: LIMIT };
+    assert_eq!(warm.result, CommandResult::Rejected(rejection));
+    assert_eq!((cold.result, cold.budget.used()), (warm.result, warm.budget.used()));
 }
