@@ -63,6 +63,7 @@ impl MembershipRequest {
             Self::Remove { .. }
             | Self::Promote { .. }
             | Self::Demote { .. }
+            | Self::SkipEntry { .. }
             | Self::RecordIncarnation { .. } => Ok(()),
         }
     }
