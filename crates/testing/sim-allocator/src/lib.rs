@@ -17,10 +17,12 @@ use std::cell::Cell;
 pub struct MemoryOwner(pub u8);
 
 thread_local! {
-    // Neither variable needs a destructor or an allocation, so the allocator can use them at any point in a
+    // No variable needs a destructor or an allocation, so the allocator can use them at any point in a
     // thread's life.
     static CURRENT_OWNER: Cell<u8> = const { Cell::new(0) };
     static LIVE_BYTES: [Cell<i64>; 256] = const { [const { Cell::new(0) }; 256] };
+    static TOTAL_BYTES: Cell<i64> = const { Cell::new(0) };
+    static PEAK_BYTES: Cell<i64> = const { Cell::new(0) };
 }
 
 impl MemoryOwner {
@@ -61,7 +63,21 @@ pub fn is_installed() -> bool {
     MemoryOwner::UNATTRIBUTED.live_bytes() == before + size_of_val(&*probe) as i64
 }
 
+/// Returns the bytes allocated on this thread for all owners, minus the bytes freed on this thread.
+#[must_use]
+pub fn live_bytes() -> i64 {
+    TOTAL_BYTES.get()
+}
+
+/// Returns the greatest value of [`live_bytes`] since the last call on this thread.
+pub fn take_peak_bytes() -> i64 {
+    PEAK_BYTES.replace(TOTAL_BYTES.get())
+}
+
 fn charge(owner: u8, bytes: i64) {
+    let total = TOTAL_BYTES.get().wrapping_add(bytes);
+    TOTAL_BYTES.set(total);
+    PEAK_BYTES.set(PEAK_BYTES.get().max(total));
     LIVE_BYTES.with(|live| {
         let live = &live[usize::from(owner)];
         live.set(live.get().wrapping_add(bytes));

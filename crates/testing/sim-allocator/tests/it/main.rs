@@ -1,6 +1,6 @@
 //! Tests that an allocation is charged to the thread's current owner until it is freed.
 
-use quorate_sim_allocator::{MemoryOwner, TrackingAllocator, is_installed};
+use quorate_sim_allocator::{MemoryOwner, TrackingAllocator, is_installed, live_bytes, take_peak_bytes};
 
 #[global_allocator]
 static ALLOCATOR: TrackingAllocator = TrackingAllocator;
@@ -58,4 +58,12 @@ fn allocations_are_zeroed_and_aligned_as_requested() {
         assert_eq!(FIRST.live_bytes(), 304_096);
     }
     assert_eq!(FIRST.live_bytes(), 0);
+}
+
+#[test]
+fn peak_includes_memory_that_was_freed_again() {
+    let before = live_bytes();
+    take_peak_bytes();
+    drop(std::hint::black_box(vec![7u8; 1000]));
+    assert_eq!((take_peak_bytes(), take_peak_bytes()), (before + 1000, before));
 }
