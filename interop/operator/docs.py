@@ -135,7 +135,10 @@ def testing(page):
     sh(f"""mkdir old scratch; ln -s $(command -v quorate) old; cp -r {ROOT}/fuzz/corpus .; mkdir -p {TARGET}/interop/scratch
         mount -n --bind corpus {ROOT}/fuzz/corpus; mount -n --bind scratch {TARGET}/interop/scratch""")
     page.parse("xtask fuzz", "it makes an optimised, instrumented build", cargo_call="--bin store_open")
-    page.run("cargo test", expect="test result: ok", replace={"TIMES=50": "TIMES=2"})
+    passes = "test result: ok"
+    page.run("quorate-hostile", expect=passes, replace={"SEEDS=1000": "SEEDS=13", "SIZE=1000000": "SIZE=50000"})
+    page.run("random_calls", expect=passes, replace={"SECONDS=300": "SECONDS=5"})
+    page.run("cargo test", expect=passes, replace={"TIMES=50": "TIMES=2"})
     page.run("a campaign", replace={"1000": "2"})
     page.run(
         "xtask chaos",
