@@ -8,6 +8,7 @@ mod cluster;
 mod colonies;
 mod compare;
 mod fanout;
+mod isolation;
 mod keep_alives;
 mod latency;
 mod leases;
@@ -50,6 +51,8 @@ enum Command {
     Leases(LeasesOptions),
     /// Start three Event Store nodes, and measure appends, reads, subscriptions and restarts.
     Streams(streams::StreamsBenchOptions),
+    /// Apply the worst input of each command in this process, and print how long it delays a put.
+    Isolation(isolation::IsolationOptions),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -208,6 +211,7 @@ fn main() -> anyhow::Result<()> {
         Command::Soak(options) => soak(options),
         Command::Leases(options) => leases(options),
         Command::Streams(options) => streams::run(&options),
+        Command::Isolation(options) => isolation::run(&options),
     }
 }
 
