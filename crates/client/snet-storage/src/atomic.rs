@@ -359,7 +359,7 @@ pub trait AtomicStorage: Send + Sync {
         Box::pin(async move {
             let commit = transaction.commit(writes);
             match self.commit(commit).await? {
-                CommitOutcome::Applied { revision, .. } => Ok(Completed::CommitOutcome { revision }),
+                CommitOutcome::Applied { revision, .. } => Ok(Completed::Committed { revision }),
                 CommitOutcome::Conflict { reading, are_locks_held } => {
                     transaction.refresh(reading)?;
                     Ok(Completed::ConditionFailed { stale_token: !are_locks_held })

@@ -104,7 +104,7 @@ impl Transaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completed {
     /// The writes were applied at `revision`.
-    CommitOutcome {
+    Committed {
         /// The storage's revision after the commit.
         revision: i64,
     },
@@ -128,7 +128,7 @@ pub enum Decision<E> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<E> {
     /// The writes were applied at `revision`.
-    CommitOutcome {
+    Committed {
         /// The storage's revision after the commit.
         revision: i64,
     },
@@ -150,7 +150,7 @@ impl<E> Outcome<E> {
     /// Returns whether the writes were applied.
     #[must_use]
     pub fn is_committed(&self) -> bool {
-        matches!(self, Self::CommitOutcome { .. })
+        matches!(self, Self::Committed { .. })
     }
 }
 
@@ -221,7 +221,7 @@ pub trait StorageExt: AtomicStorage {
                     Decision::Abort(reason) => return Ok(Outcome::Aborted(reason)),
                 };
                 match self.complete_transaction(&mut transaction, writes).await? {
-                    Completed::CommitOutcome { revision } => return Ok(Outcome::CommitOutcome { revision }),
+                    Completed::Committed { revision } => return Ok(Outcome::Committed { revision }),
                     Completed::ConditionFailed { stale_token: true } => {
                         return Ok(Outcome::ConditionFailed { stale_token: true });
                     }

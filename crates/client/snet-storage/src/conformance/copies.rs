@@ -83,7 +83,7 @@ pub async fn switch_migrates_data_while_in_use(storage: Subject) {
     assert_eq!(failed, Completed::ConditionFailed { stale_token: false });
     let result =
         switch.complete_transaction(&mut transaction, write()).await.expect("the commit request succeeds");
-    assert!(matches!(result, Completed::CommitOutcome { .. }), "{result:?}");
+    assert!(matches!(result, Completed::Committed { .. }), "{result:?}");
     assert_ne!(
         old.get(b"//k0003").await.expect("the read succeeds").expect("the key still exists").value,
         "x",

@@ -35,7 +35,7 @@ pub async fn a_conflict_fails_the_transaction_and_refreshes_its_snapshot(storage
     );
     let result =
         storage.complete_transaction(&mut transaction, write()).await.expect("the commit request succeeds");
-    assert!(matches!(result, Completed::CommitOutcome { .. }));
+    assert!(matches!(result, Completed::Committed { .. }));
     // Writing the same value still counts as a change.
     let mut transaction = storage.start_transaction(&keys).await.expect("the transaction starts");
     storage.put(b"a", b"2").await.expect("the put succeeds");
@@ -222,7 +222,7 @@ pub async fn three_keys_keep_their_invariant(storage: Subject) {
                     Ok(Decision::Commit(vec![Write::put("used", used), Write::put("refund", refund)]))
                 });
                 match outcome.await.expect("the transaction runs without an error") {
-                    Outcome::CommitOutcome { .. } => spent += 3,
+                    Outcome::Committed { .. } => spent += 3,
                     Outcome::Aborted(_) => return spent,
                     other => panic!("{other:?}"),
                 }
