@@ -57,9 +57,20 @@ type RowVisitor<'a> = dyn FnMut(&[u8], Option<BodyLocation>, &[u8]) -> ControlFl
 #[derive(Default)]
 pub(crate) struct TableRows {
     index: OrderedIndex,
+    /// The sum of [`logical_bytes`] over all rows.
+    row_bytes: u64,
+}
+
+/// Returns the size of a key and its row. It excludes the body's location, which differs between members.
+fn logical_bytes(key: &[u8], value: &[u8]) -> u64 {
+    (key.len() + decode_value(value).map_or(0, |(_, row)| row.len())) as u64
 }
 
 impl TableRows {
+    pub(crate) fn row_bytes(&self) -> u64 {
+        self.row_bytes
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.index.len() as u64
     }
@@ -74,12 +85,21 @@ impl TableRows {
 
     /// Sets the value of `key`. If there was a previous value, stores it in `old` and returns true.
     pub(crate) fn insert(&mut self, key: &[u8], value: &[u8], old: &mut Vec<u8>) -> bool {
-        self.index.insert(key, value, old)
+        let replaced = self.index.insert(key, value, old);
+        self.row_bytes += logical_bytes(key, value);
+        if replaced {
+            self.row_bytes -= logical_bytes(key, old);
+        }
+        replaced
     }
 
     /// Removes `key` and stores its value in `old`. Returns false if the key did not exist.
     pub(crate) fn remove(&mut self, key: &[u8], old: &mut Vec<u8>) -> bool {
-        self.index.remove(key, old)
+        let removed = self.index.remove(key, old);
+        if removed {
+            self.row_bytes -= logical_bytes(key, old);
+        }
+        removed
     }
 
     /// Returns the key at the zero-based `position` in key order, with its value.
@@ -151,6 +171,7 @@ pub(crate) fn scan_next_slice(
 pub(crate) struct TableRowsBuilder {
     index: IndexBuilder,
     hash: u128,
+    row_bytes: u64,
 }
 
 impl TableRowsBuilder {
@@ -159,11 +180,34 @@ impl TableRowsBuilder {
     pub(crate) fn push(&mut self, key: &[u8], value: &[u8]) -> Option<()> {
         let (_, row) = decode_value(value)?;
         self.hash = self.hash.wrapping_add(row_hash(key, row));
+        self.row_bytes += logical_bytes(key, value);
         self.index.push(key, value).ok()
     }
 
     /// Returns the rows and their hash.
     pub(crate) fn finish(self) -> (TableRows, u128) {
-        (TableRows { index: self.index.finish() }, self.hash)
+        (TableRows { index: self.index.finish(), row_bytes: self.row_bytes }, self.hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_bytes_ignore_locations_and_are_equal_after_loading() {
+        let value = |offset, row: &[u8]| {
+            let mut value = Vec::new();
+            encode_value(&mut value, Some(BodyLocation { segment: 1, offset, len: 9 }), row);
+            value
+        };
+        let (mut rows, mut old) = (TableRows::default(), Vec::new());
+        rows.insert(b"key", &value(1, b"first"), &mut old);
+        rows.insert(b"other", &value(2, b"x"), &mut old);
+        rows.insert(b"key", &value(1 << 30, b"2nd"), &mut old);
+        assert!(rows.remove(b"other", &mut old) && !rows.remove(b"other", &mut old));
+        let mut builder = TableRowsBuilder::default();
+        builder.push(b"key", &value(3, b"2nd")).expect("the value is well formed");
+        assert_eq!([rows.row_bytes(), builder.finish().0.row_bytes()], [6, 6]);
     }
 }

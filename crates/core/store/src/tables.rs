@@ -161,6 +161,13 @@ impl Tables {
         self.rows.get(&table).map_or(0, TableRows::len)
     }
 
+    /// Returns the total size of the keys and rows of `table`, which must not be paged. Unlike
+    /// [`Self::index_bytes`], it is equal on all members and takes constant time.
+    #[must_use]
+    pub fn row_bytes(&self, table: TableId) -> u64 {
+        self.unpaged_rows(table).map_or(0, TableRows::row_bytes)
+    }
+
     /// Returns the number of keys in `[from, to)` in O(log n). A `to` of `None` means the end of the table.
     #[must_use]
     pub fn count(&self, table: TableId, from: &[u8], to: Option<&[u8]>) -> u64 {
