@@ -22,6 +22,8 @@ pub struct ClusterSettings {
     pub open_max: u32,
     /// The maximum number of named objects of each kind per colony, such as files or crons. 0 means unlimited.
     pub objects_max: u32,
+    /// The quota on the rows that all colonies together hold in memory. 0 means unlimited.
+    pub memory_bytes_max: u64,
     /// The number of log messages retained per colony. With 0, logs are removed only with their process.
     pub logs_max: u32,
     /// The bytes of closed processes and logs retained per colony. 0 means unlimited.
@@ -43,6 +45,7 @@ impl Default for ClusterSettings {
             closed_max: 1_000_000,
             open_max: 1_000_000,
             objects_max: 1_000_000,
+            memory_bytes_max: 2 << 30,
             logs_max: 1_000_000,
             history_bytes_max: 0,
             lease_secs: 0,
@@ -87,6 +90,7 @@ pub async fn bootstrap(handle: &MemberHandle, requested: &ClusterSettings) -> Re
         closed_max: requested.closed_max,
         open_max: requested.open_max,
         objects_max: requested.objects_max,
+        memory_bytes_max: requested.memory_bytes_max,
     };
     handle.read_index().await?;
     let current = jobs::meta(&handle.store().read()).ok_or(BootstrapError::NoOwner)?.settings;

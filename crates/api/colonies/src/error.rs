@@ -76,6 +76,7 @@ fn default_error(rejection: &JobsRejection) -> ColoniesError {
         JobsRejection::InUse(_) => 409,
         JobsRejection::ColonyFull(_)
         | JobsRejection::TooManyObjects { .. }
+        | JobsRejection::MemoryFull { .. }
         | JobsRejection::TooManyNonces => 429,
         _ => 400,
     };

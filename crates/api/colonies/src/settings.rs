@@ -139,6 +139,7 @@ fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<Cluste
     if let Some(objects) = number(lookup, "COLONIES_OBJECTS")? {
         policy.objects_max = objects;
     }
+    policy.memory_bytes_max = number(lookup, "COLONIES_MEMORY_BYTES")?.unwrap_or(policy.memory_bytes_max);
     policy.logs_max = number(lookup, "COLONIES_RETENTION_LOGS")?.unwrap_or(policy.logs_max);
     policy.history_bytes_max = number(lookup, "COLONIES_RETENTION_BYTES")?.unwrap_or(0);
     policy.lease_secs = number(lookup, "COLONIES_EXECUTOR_LEASE")?.unwrap_or(policy.lease_secs);

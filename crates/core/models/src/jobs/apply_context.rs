@@ -13,6 +13,7 @@ use super::access::{self, AccessDenied, ColonyMember};
 use super::feed::JobsEvent;
 use super::graph::ProcessGraph;
 use super::ids::{Identity, ObjectNumber};
+use super::memory::MemoryAccount;
 use super::object_rows::Colony;
 use super::objects::{self, ObjectKind, StoredObject};
 use super::process::Process;
@@ -71,6 +72,7 @@ pub(super) struct ApplyContext<'a> {
     pub cause: TaskCause,
     /// The work that the command has done so far.
     pub work: u64,
+    pub memory: MemoryAccount,
 }
 
 impl<'a> ApplyContext<'a> {
@@ -82,6 +84,7 @@ impl<'a> ApplyContext<'a> {
         sender: Identity,
     ) -> Self {
         let meta = meta(tables).unwrap_or_default();
+        let memory = MemoryAccount::new(tables);
         Self {
             tables,
             timestamps,
@@ -91,6 +94,7 @@ impl<'a> ApplyContext<'a> {
             meta,
             cause: TaskCause(timestamps.index.0),
             work: 0,
+            memory,
         }
     }
 

@@ -45,6 +45,8 @@ pub struct JobsSettings {
     pub open_max: u32,
     /// The maximum number of named objects of each kind per colony, such as files or crons. 0 means unlimited.
     pub objects_max: u32,
+    /// The quota on the rows that all colonies together hold in memory. 0 means unlimited.
+    pub memory_bytes_max: u64,
 }
 
 /// A function call to run: the client's specification, plus the fields of it that the model needs.

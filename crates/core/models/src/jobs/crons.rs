@@ -13,6 +13,7 @@ use super::edges::EdgeKind;
 use super::graph::{START_INPUT_BYTES_MAX, StartInput};
 use super::ids::ObjectNumber;
 use super::lifecycle::{self, Initiator};
+use super::memory::{self, Growth};
 use super::object_rows::Cron;
 use super::objects::{self, ObjectKind, StoredObject};
 use super::query::get_graph;
@@ -154,6 +155,7 @@ fn start_cron(
     next: u64,
 ) -> Result<(), ActionStop> {
     lifecycle::check_capacity(context, cron.value.colony, 1)?;
+    memory::check_share(context, cron.value.colony, Growth::Data)?;
     let body = context.bodies(cron.body)?.pop().expect("a cron has a body");
     context.charge_body(&body);
     let template = WorkflowTemplate::decode(&body);

@@ -8,7 +8,7 @@ use super::result::{JobsRejection, JobsResult};
 use super::tables::JOBS_META;
 use super::{
     access, attributes, backlog, blueprints, channels, colonies, crons, executors, expiry, files, generators,
-    import, leases, lifecycle, logs, nonces, policy, removal, rows, space, workflows,
+    import, leases, lifecycle, logs, memory, nonces, policy, removal, rows, space, workflows,
 };
 
 pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> ActionResult {
@@ -16,13 +16,21 @@ pub(super) fn execute(context: &mut ApplyContext<'_>, command: &Command) -> Acti
     let outcome = match &command.action {
         JobsAction::Bootstrap { salt } => bootstrap(context, *salt),
         _ if !context.meta.is_bootstrapped() => Err(JobsRejection::NoOwner.into()),
-        action => {
-            colonies::check_object_capacity(context, action).and_then(|()| execute_action(context, action))
-        }
+        action => admit_and_execute(context, action),
     };
     if context.meta != before {
         context.tables.put(JOBS_META, b"", &rows::encode(&context.meta), None);
     }
+    outcome
+}
+
+fn admit_and_execute(context: &mut ApplyContext<'_>, action: &JobsAction) -> ActionResult {
+    let subject = memory::subject_of(context.tables, action);
+    colonies::check_object_capacity(context, action)?;
+    memory::check_share(context, subject.colony, subject.growth)?;
+    context.memory.colony = subject.colony;
+    let outcome = execute_action(context, action);
+    memory::settle(context);
     outcome
 }
 

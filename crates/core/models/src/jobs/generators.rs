@@ -9,6 +9,7 @@ use super::deadlines::DeadlineKind;
 use super::graph::{START_INPUT_BYTES_MAX, StartInput};
 use super::ids::ObjectNumber;
 use super::lifecycle::{self, Initiator};
+use super::memory::{self, Growth};
 use super::object_rows::Generator;
 use super::objects::{self, ObjectKind, StoredObject};
 use super::process::deadline;
@@ -20,6 +21,8 @@ use super::{access, expiry, numbering, rows};
 
 /// The maximum number of arguments that a generator passes to one workflow.
 pub const GENERATOR_ARGUMENTS_MAX: usize = 10_000;
+/// How long a generator that has timed out waits if its colony is full.
+const FULL_COLONY_RETRY_SECS: i32 = 10;
 
 fn argument_key(generator: ObjectNumber, number: ObjectNumber) -> Vec<u8> {
     [generator.key(), number.key()].concat()
@@ -156,8 +159,17 @@ pub(super) fn flush_generator(context: &mut ApplyContext<'_>, number: ObjectNumb
     if !access::colony_exists(context.tables, generator.value.colony) {
         drop_generator(context, &generator);
     } else if is_due && generator.value.packed > 0 {
-        let batch = load_batch(context, &generator)?;
-        start_generator(context, &generator, &batch);
+        let colony = generator.value.colony;
+        if lifecycle::check_capacity(context, colony, 1).is_ok()
+            && memory::check_share(context, colony, Growth::Data).is_ok()
+        {
+            let batch = load_batch(context, &generator)?;
+            start_generator(context, &generator, &batch);
+        } else {
+            let deadline = deadline(context.timestamps.cluster_time.0, FULL_COLONY_RETRY_SECS);
+            update_generator(context.tables, &generator, Generator { deadline, ..generator.value.clone() });
+            context.charge(4);
+        }
     }
     expiry::yield_to_other_colonies(context, generator.value.colony);
     Ok(JobsResult::Done)

@@ -27,7 +27,7 @@ use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
 use super::tables::JOBS_SINGLETONS;
 use super::tasks::TaskCause;
-use super::{access, attributes, colonies, generators, indexes, logs, numbering, workflows};
+use super::{access, attributes, colonies, generators, indexes, logs, memory, numbering, workflows};
 
 const KEY: &[u8] = b"import";
 /// A flag that distinguishes the sequence numbers of imported logs from Raft log indexes.
@@ -160,7 +160,11 @@ pub(super) fn import(context: &mut ApplyContext<'_>, batch: &ImportBatch) -> Act
     }
     for item in &batch.items {
         progress.processed += 1;
-        progress.skipped += u64::from(item.as_ref().and_then(|item| import_item(context, item)).is_none());
+        let imported = item.as_ref().and_then(|item| {
+            let colony = access::colony(context.tables, &item.colony).map(|colony| colony.number);
+            memory::charge_to(context, colony.unwrap_or_default(), |context| import_item(context, item))
+        });
+        progress.skipped += u64::from(imported.is_none());
     }
     context.tables.put(JOBS_SINGLETONS, KEY, &rows::encode(&progress), None);
     Ok(JobsResult::Done)
@@ -213,8 +217,11 @@ fn import_item(context: &mut ApplyContext<'_>, ImportItem { colony, id, object }
             colonies::add_object(context, &generator, &rows::encode(&workflow)).ok()?
         }
         ImportedObject::Argument { generator, argument } => {
-            let generator = objects::get(context.tables, number_by_alias(context.tables, generator)?)?;
-            generators::add_argument(context, &generator, &argument);
+            let generator =
+                objects::get::<Generator>(context.tables, number_by_alias(context.tables, generator)?)?;
+            memory::charge_to(context, generator.value.colony, |context| {
+                generators::add_argument(context, &generator, &argument)
+            });
             return Some(());
         }
         ImportedObject::Process(imported) => {

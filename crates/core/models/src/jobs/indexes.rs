@@ -88,6 +88,13 @@ pub(super) fn update_process(
     if let Some(after) = after.filter(|_| is_ready && !was_ready) {
         queues::enqueue(context, number, after);
     }
+    let is_open = |process: &&Process| !process.state.is_closed();
+    let queue_bytes = match (before.filter(is_open), after.filter(is_open)) {
+        (None, Some(opened)) => queues::queued_bytes(context, number, opened),
+        (Some(closed), None) => -queues::queued_bytes(context, number, closed),
+        _ => 0,
+    };
+    context.memory.queue_bytes += queue_bytes;
     let deadline = |process: Option<&Process>| process.map_or(0, |process| process.deadline);
     if let Some(process) = before.or(after) {
         DeadlineKind::Process.of(process.colony, number).set(

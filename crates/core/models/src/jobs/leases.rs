@@ -13,9 +13,9 @@ use super::objects::{self, StoredObject};
 use super::policy::{JobsPolicy, policy};
 use super::process::NANOS_PER_SECOND;
 use super::result::JobsResult;
-use super::rows;
 use super::tables::{JOBS_IDENTITIES, JOBS_LEASES};
 use super::tasks::Task;
+use super::{memory, rows};
 
 impl JobsPolicy {
     /// Returns the minimum interval between lease renewals. Leases are extended by this amount to compensate.
@@ -39,12 +39,11 @@ pub fn busy_executors(tables: &Tables, identity: Identity) -> Vec<StoredObject<E
 pub(super) fn renew_leases(context: &mut ApplyContext<'_>) -> ActionResult {
     for executor in busy_executors(context.tables, context.sender) {
         let colony = executor.value.colony;
-        objects::update(
-            context.tables,
-            executor.number,
-            &Executor { last_seen: context.now(), ..executor.value },
-        );
-        extend_lease(context, colony, executor.number);
+        let renewed = Executor { last_seen: context.now(), ..executor.value };
+        memory::charge_to(context, colony, |context| {
+            objects::update(context.tables, executor.number, &renewed);
+            extend_lease(context, colony, executor.number);
+        });
     }
     Ok(JobsResult::Done)
 }

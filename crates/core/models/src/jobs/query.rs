@@ -30,6 +30,8 @@ pub struct JobsMeta {
     /// The most recently allocated object number.
     pub(super) last_number: u64,
     pub settings: JobsSettings,
+    /// The bytes that count against `settings.memory_bytes_max`.
+    pub memory_bytes: u64,
 }
 
 impl JobsMeta {

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::apply_context::ApplyContext;
 use super::ids::ObjectNumber;
+use super::memory::ROW_OVERHEAD_BYTES;
 use super::object_rows::Executor;
 use super::process::Process;
 use super::rows::{self, Name};
@@ -118,6 +119,15 @@ pub(super) fn put_targets(tables: &mut Tables, number: ObjectNumber, executors: 
         let key = [&number.key()[..], &(index as u32).to_be_bytes()].concat();
         tables.put(JOBS_TARGETS, &key, &rows::encode(executor), None);
     }
+}
+
+/// Returns the size of the queue rows that a process has whenever it is ready.
+pub(super) fn queued_bytes(context: &mut ApplyContext<'_>, number: ObjectNumber, process: &Process) -> i64 {
+    let Some(placement) = &process.placement else { return 0 };
+    let (keys, row) = (queue_keys(context.tables, number, process), rows::encode(&placement.needs));
+    // Reading a target costs a fraction of writing a row.
+    context.charge(keys.len() / 4);
+    keys.iter().map(|key| (key.len() + row.len()) as u64 + ROW_OVERHEAD_BYTES).sum::<u64>().cast_signed()
 }
 
 pub(super) fn enqueue(context: &mut ApplyContext<'_>, number: ObjectNumber, process: &Process) {

@@ -75,4 +75,9 @@ pub enum JobsRejection {
     TooLarge { what: &'static str, max: u64 },
     #[error("a removed colony is still being deleted; retry the import when that has finished")]
     ColonyRemovalPending,
+    #[error(
+        "the colony has used its share of the cluster's memory quota of {bytes_max} bytes; remove processes, \
+         files or other objects, or raise COLONIES_MEMORY_BYTES"
+    )]
+    MemoryFull { bytes_max: u64 },
 }

@@ -67,6 +67,8 @@ pub const JOBS_INPUTS: TableId = TableId(0x6b);
 pub const JOBS_GROUPS: TableId = TableId(0x6c);
 /// The number of stored nonces of each signer.
 pub const JOBS_NONCE_COUNTS: TableId = TableId(0x6d);
+/// The bytes that each colony holds in memory.
+pub const JOBS_MEMORY: TableId = TableId(0x6e);
 
 const fn table(id: TableId) -> TableSpec {
     TableSpec::compared(id, Jobs::ID).filled_by(KIND_BASE)
@@ -103,4 +105,5 @@ pub(super) const TABLES: &[TableSpec] = &[
     table(JOBS_INPUTS),
     table(JOBS_GROUPS),
     table(JOBS_NONCE_COUNTS),
+    table(JOBS_MEMORY),
 ];

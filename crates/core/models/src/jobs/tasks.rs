@@ -22,7 +22,7 @@ use super::removal::{self, ListRemoval, ObjectRemoval};
 use super::retention::{self, RetentionStage};
 use super::tables::{JOBS_CHANNELS, JOBS_PACKED, JOBS_TASKS};
 use super::workflows::{self, Cascade};
-use super::{backlog, executors, logs, rows};
+use super::{backlog, executors, logs, memory, rows};
 
 /// The cause of a group of tasks: the log index of a command, or one of the constants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,11 @@ pub(super) enum Task {
 
 impl Task {
     /// Runs the task as far as the work budget allows, and stores it if it is unfinished.
-    pub fn start(mut self, context: &mut ApplyContext<'_>, colony: ObjectNumber) {
+    pub fn start(self, context: &mut ApplyContext<'_>, colony: ObjectNumber) {
+        memory::charge_to(context, colony, |context| self.run_or_store(context, colony));
+    }
+
+    fn run_or_store(mut self, context: &mut ApplyContext<'_>, colony: ObjectNumber) {
         if self.run(context, colony).is_ok() {
             return;
         }

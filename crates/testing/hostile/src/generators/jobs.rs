@@ -25,7 +25,9 @@ generators! {
             closed_max: rare_limit(draw),
             open_max: rare_limit(draw),
             objects_max: rare_limit(draw),
+            memory_bytes_max: 0,
         };
+        let settings = JobsSettings { memory_bytes_max: u64::from(settings.open_max) << 20, ..settings };
         sent(draw.server_owner()?, Action::Configure(settings))
     };
     ChangeServer, 1, Action::ChangeServer { .. } => |draw| {

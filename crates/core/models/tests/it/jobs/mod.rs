@@ -3,6 +3,7 @@
 mod guards;
 mod machine;
 mod maintenance;
+mod memory;
 mod processes;
 mod random;
 mod recurring;
