@@ -29,6 +29,9 @@ use crate::mutants::planted;
 const COLONY_NANOS_PER_WORK_UNIT: u64 = 16 * super::timer::NANOS_PER_WORK_UNIT;
 /// The waiting time that a colony can save up, so that crons with the same schedule start together.
 const COLONY_BURST_NANOS: u64 = 1_000_000_000;
+/// More than any run can cost. A colony that is postponed further into the future ran its crons while the
+/// leader's clock was ahead.
+const COLONY_DELAY_NANOS_MAX: u64 = 15_000_000_000;
 /// Only this many processes of the previous workflow can pass on their output.
 const PREVIOUS_PROCESSES_MAX: usize = 4096;
 
@@ -75,6 +78,12 @@ pub(super) fn create_cron(
     };
     objects::add(context.tables, number, &cron, &rows::encode(&new.workflow));
     DeadlineKind::Cron.of(colony, number).set(context.tables, 0, cron.next_run);
+    // The first run was computed from a server's clock. The log's wall time would not do, because it stays
+    // ahead after a clock has been corrected.
+    let plausible_max = cron.next_run.saturating_add(COLONY_DELAY_NANOS_MAX);
+    deadlines::postpone(context.tables, DeadlineClock::Wall, colony, |not_before| {
+        if not_before > plausible_max { 0 } else { not_before }
+    });
     number
 }
 
