@@ -10,7 +10,7 @@ use http::header::{
 use http::{Response, StatusCode};
 use quorate_colonies_wire::{normalize_json, recover};
 use quorate_models::jobs::Identity;
-use quorate_net::json::{estimated_tree_bytes, has_more_values_than};
+use quorate_net::json::{estimated_container_bytes, estimated_tree_bytes, has_more_values_than};
 use quorate_net::listener::{Body, BodyReservation};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -26,6 +26,10 @@ const UNSIGNED: [&str; 2] = ["versionmsg", "getserverinfomsg"];
 const USER_DEFINED_SPEC: [&str; 2] = ["addblueprintmsg", "updateblueprintmsg"];
 /// The maximum number of JSON values in an envelope, which needs three.
 const ENVELOPE_VALUES_MAX: usize = 64;
+/// The memory that the objects and arrays of one JSON text may take: about 50,000 objects.
+const CONTAINER_BYTES_MAX: usize = 32 << 20;
+/// Where the request size limit has been raised, they may take this multiple of the text's size instead.
+const CONTAINER_BYTES_PER_BYTE_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -80,6 +84,20 @@ pub(super) fn serialize(outcome: &Result<ResponsePayload, ColoniesError>) -> Str
     }
 }
 
+/// Rejects a JSON text that would occupy a network thread for long. `subject` names it in the error.
+pub(super) fn check_parsing_cost(subject: &str, json: &[u8]) -> Result<(), ColoniesError> {
+    let bytes_max = CONTAINER_BYTES_MAX.max(json.len() * CONTAINER_BYTES_PER_BYTE_MAX);
+    if estimated_container_bytes(json) <= bytes_max {
+        return Ok(());
+    }
+    let reason = format!(
+        "{subject} has too many JSON objects and arrays: they would take more than {} MiB when parsed; pass \
+         such data as a string or a file",
+        bytes_max >> 20
+    );
+    Err(ColoniesError::new(413, reason))
+}
+
 /// Reserves memory for the parsed form of a JSON text before parsing it.
 async fn reserve_for_parsing(json: &[u8], reservation: &BodyReservation) -> Result<(), ColoniesError> {
     const WAITED_FOR_BYTES_MAX: usize = 1 << 20;
@@ -130,14 +148,19 @@ pub(super) async fn open(
     Ok(SignedPayload { kind, signer: identity, base64: payload })
 }
 
-/// Decodes and parses a payload. The memory used is counted in `reservation`.
+/// Decodes and parses a payload. The memory used is counted in `reservation`. Nothing else limits the server
+/// owner, whose imports must not lose data.
 pub(super) async fn parse_payload(
     SignedPayload { kind, signer, base64: payload }: SignedPayload,
+    is_server_owner: bool,
     reservation: &BodyReservation,
 ) -> Result<SignedCall, ColoniesError> {
     let payload = STANDARD
         .decode(payload.trim())
         .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid base64: {error}")))?;
+    if !is_server_owner {
+        check_parsing_cost("the payload", &payload)?;
+    }
     reserve_for_parsing(&payload, reservation).await?;
     let message: Value = serde_json::from_slice(&payload)
         .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid JSON: {error}")))?;

@@ -294,7 +294,8 @@ impl ColoniesState {
                 return Err(ColoniesError::new(403, "Access denied: the signer is not known to this server"));
             }
         }
-        let call = envelope::parse_payload(payload, reservation).await?;
+        let is_server_owner = jobs::check_server_owner(&self.handle.store().read(), payload.signer).is_ok();
+        let call = envelope::parse_payload(payload, is_server_owner, reservation).await?;
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
         Ok(call)

@@ -8,6 +8,7 @@ use quorate_models::jobs::{
     GRAPH_PROCESSES_MAX, JobSpec, Name, Placement, ProcessLimits, Resources, WorkflowTemplate,
 };
 
+use super::envelope::check_parsing_cost;
 use super::error::ColoniesError;
 use super::message::name;
 
@@ -159,6 +160,8 @@ pub(super) fn workflow_template(text: &str, colony: &Name) -> Result<WorkflowTem
     let invalid_json = |error: serde_json::Error| {
         ColoniesError::bad_request(format!("cannot parse the workflow specification: {error}"))
     };
+    // The request held this text as one string, so it has not been checked yet.
+    check_parsing_cost("the workflow specification", text.as_bytes())?;
     let value: serde_json::Value = serde_json::from_str(text).map_err(invalid_json)?;
     let mut workflow: WorkflowSpec =
         serde_json::from_value(quorate_colonies_wire::normalize_json(value, &[])).map_err(invalid_json)?;
@@ -225,6 +228,16 @@ mod tests {
                 .message
                 .contains("101025 dependencies")
         );
+    }
+
+    #[test]
+    fn template_may_have_many_numbers_but_not_as_many_objects() {
+        let status = |argument: &str| {
+            let text =
+                format!(r#"{{"functionspecs":[{{"nodename":"a","args":[{}0]}}]}}"#, argument.repeat(60_000));
+            workflow_template(&text, &Name::default()).err().map(|error| error.status)
+        };
+        assert_eq!(["0,", r#""{[","#, r#"{"":0},"#].map(status), [None, None, Some(413)]);
     }
 
     #[test]

@@ -54,6 +54,18 @@ pub fn estimated_tree_bytes(text: &[u8]) -> usize {
     text.iter().map(byte_cost).sum()
 }
 
+/// Estimates the memory, in bytes, that the objects and arrays of `text` would allocate. Unlike that of its
+/// other values, it can be a hundred times the size of the text, and it dominates the time to parse it.
+pub fn estimated_container_bytes(text: &[u8]) -> usize {
+    let mut scanner = JsonDepthScanner::default();
+    let byte_cost = |&byte: &u8| match (scanner.advance(byte), byte) {
+        (true, b'{') => OBJECT_BYTES,
+        (true, b'[') => OBJECT_BYTES / 4,
+        _ => 0,
+    };
+    text.iter().map(byte_cost).sum()
+}
+
 /// Returns whether `text` has more than about `values_max` values, at any depth. It stops reading at the
 /// limit.
 pub fn has_more_values_than(text: &[u8], values_max: usize) -> bool {

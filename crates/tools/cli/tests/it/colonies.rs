@@ -280,8 +280,8 @@ fn requests_that_would_amplify_memory_are_rejected() {
     assert!(status == 400 && reason.contains("passes 1000 arguments"), "{status} {reason}");
 
     let (status, reason) =
-        colony_env.call(&json!({ "msgtype": "getcoloniesmsg", "ballast": vec![json!({ "": 0 }); 250_000] }));
-    assert!(status == 503 && reason.contains("memory budget for request bodies"), "{status} {reason}");
+        colony_env.call(&json!({ "msgtype": "getcoloniesmsg", "ballast": vec![json!({ "": 0 }); 60_000] }));
+    assert!(status == 413 && reason.contains("too many JSON objects"), "{status} {reason}");
 }
 
 #[test]
