@@ -126,15 +126,31 @@ async fn subscribe(
 /// The events of one subscription, until its deadline.
 struct EventSubscription<'a> {
     shared: &'a ColoniesState,
+    colony: ObjectNumber,
     events: broadcast::Receiver<Arc<JobsEvent>>,
     deadline: Instant,
 }
 
 impl<'a> EventSubscription<'a> {
-    fn new(shared: &'a ColoniesState, call: &SignedCall) -> Result<Self, ColoniesError> {
+    /// Subscribes to the colony that this member's tables suggest, if any. A client gets no acknowledgement,
+    /// so it could miss its own next write if the subscription waited for the read index that authorizes it.
+    fn new(
+        shared: &'a ColoniesState,
+        call: &SignedCall,
+        colony: Option<ObjectNumber>,
+    ) -> Result<Self, ColoniesError> {
         let secs = u64::try_from(call.message.number("timeout")?).unwrap_or(0);
         let timeout = if secs == 0 { TIMEOUT_DEFAULT } else { Duration::from_secs(secs).min(TIMEOUT_MAX) };
-        Ok(Self { shared, events: shared.waiters.subscribe(shared), deadline: Instant::now() + timeout })
+        let colony = colony.unwrap_or_default();
+        let events = shared.waiters.subscribe(shared, colony);
+        Ok(Self { shared, colony, events, deadline: Instant::now() + timeout })
+    }
+
+    /// Switches to the colony in which the request was authorized. It differs if this member was lagging.
+    fn confirm_colony(&mut self, colony: ObjectNumber) {
+        if colony != self.colony {
+            (self.colony, self.events) = (colony, self.shared.waiters.subscribe(self.shared, colony));
+        }
     }
 
     /// Returns the next event, or `None` if events may have been missed and the tables must be reread.
@@ -142,7 +158,7 @@ impl<'a> EventSubscription<'a> {
         match tokio::time::timeout_at(self.deadline, self.events.recv()).await {
             Ok(Ok(event)) => Ok(Some(event)),
             Ok(Err(_)) => {
-                self.events = self.shared.waiters.subscribe(self.shared);
+                self.events = self.shared.waiters.subscribe(self.shared, self.colony);
                 Ok(None)
             }
             Err(_) => Err(SubscriptionEnd::Closed),
@@ -151,6 +167,12 @@ impl<'a> EventSubscription<'a> {
 }
 
 impl ColoniesState {
+    /// Returns the colony of the process that a request names, if this member knows it.
+    fn colony_of_process(&self, call: &SignedCall) -> Option<ObjectNumber> {
+        let number = self.resolve_id(call.message.text("processid"));
+        jobs::get_process(&self.handle.store().read(), number).map(|process| process.colony)
+    }
+
     /// Checks that the subscriber is still a member of the process's colony.
     fn check_still_authorized(&self, call: &SignedCall, process: ObjectNumber) -> Result<(), ColoniesError> {
         let process = jobs::get_process(&self.handle.store().read(), process);
@@ -186,9 +208,10 @@ impl ColoniesState {
     /// Sends the process if it is in the requested state, and again each time that it enters that state.
     async fn follow_process(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
         let missing = || ColoniesError::not_found("Failed to get process, process not found");
-        let mut subscription = EventSubscription::new(self, call)?;
+        let mut subscription = EventSubscription::new(self, call, self.colony_of_process(call))?;
         let target = requested_state(call)?;
-        let (number, _) = self.authorized_process(call, missing()).await?;
+        let (number, process) = self.authorized_process(call, missing()).await?;
+        subscription.confirm_colony(process.colony);
         let is_in_state = || {
             let process = jobs::visible_process(&self.handle.store().read(), number);
             process.map(|process| process.state == target).ok_or_else(missing)
@@ -215,17 +238,18 @@ impl ColoniesState {
 
     /// Sends each process of an executor type that enters the requested state from now on.
     async fn follow_processes(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
-        let mut subscription = EventSubscription::new(self, call)?;
         let (name, executor_type) = (call.message.name("colonyname")?, call.message.name("executortype")?);
+        let known = self.find_object::<jobs::Colony>(ObjectNumber(0), &name).map(|colony| colony.number);
+        let mut subscription = EventSubscription::new(self, call, known)?;
         let target = requested_state(call)?;
         self.read_index().await?;
         let (colony, _) = self.check_member(call.signer, &name, true)?;
+        subscription.confirm_colony(colony);
         loop {
             let Some(event) = subscription.next().await? else { continue };
             if let JobsEventKind::ProcessChanged {
                 process, executor_type: event_executor_type, state, ..
             } = &event.kind
-                && event.colony == colony
                 && *event_executor_type == executor_type
                 && *state == target
             {
@@ -236,8 +260,9 @@ impl ColoniesState {
 
     /// Sends a channel's existing entries, and then each new one.
     async fn follow_channel(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
-        let mut subscription = EventSubscription::new(self, call)?;
+        let mut subscription = EventSubscription::new(self, call, self.colony_of_process(call))?;
         let (process, channel) = self.readable_channel(call).await?;
+        subscription.confirm_colony(self.colony_of_process(call).unwrap_or_default());
         response_budget::reset_account();
         let mut after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         loop {

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a client registers before it reads the tables, so it cannot miss an event in between.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use quorate_models::jobs::{
@@ -37,19 +37,40 @@ struct Waiter {
     woken_for: Option<ObjectNumber>,
 }
 
+/// One channel for each colony that has subscribers, so that a busy colony cannot make those of another lag.
+#[derive(Default)]
+struct ColonyChannels(HashMap<ObjectNumber, broadcast::Sender<Arc<JobsEvent>>>);
+
+impl ColonyChannels {
+    fn subscribe(&mut self, colony: ObjectNumber) -> broadcast::Receiver<Arc<JobsEvent>> {
+        self.0.entry(colony).or_insert_with(|| broadcast::channel(SUBSCRIBER_LAG_MAX).0).subscribe()
+    }
+
+    fn send(&self, event: Arc<JobsEvent>) {
+        if let Some(sender) = self.0.get(&event.colony) {
+            // This fails only if all subscribers have left.
+            drop(sender.send(event));
+        }
+    }
+
+    fn remove_unused(&mut self) {
+        self.0.retain(|_, sender| sender.receiver_count() > 0);
+    }
+}
+
 #[derive(Default)]
 struct RegistryState {
     /// The waiters of each group, in arrival order.
     groups: HashMap<WaiterGroup, BTreeMap<u64, Waiter>>,
     last_ticket: u64,
-    subscribers: Option<broadcast::Sender<Arc<JobsEvent>>>,
+    subscribers: ColonyChannels,
     /// The position of the next event to dispatch.
     next: u64,
 }
 
 impl RegistryState {
     fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.subscribers.is_none()
+        self.groups.is_empty() && self.subscribers.0.is_empty()
     }
 }
 
@@ -131,14 +152,17 @@ impl WaiterRegistry {
         Ok(WaiterRegistration { shared, group, ticket, notify, requesting: None })
     }
 
-    /// Subscribes to all future events.
-    pub fn subscribe(&self, shared: &ColoniesState) -> broadcast::Receiver<Arc<JobsEvent>> {
+    /// Subscribes to all future events of a colony.
+    pub fn subscribe(
+        &self,
+        shared: &ColoniesState,
+        colony: ObjectNumber,
+    ) -> broadcast::Receiver<Arc<JobsEvent>> {
         // Dispatch earlier events first, so that the new subscriber does not receive them.
         self.dispatch(shared);
         let mut state = self.lock_for_registration(shared);
         self.has_waiters.notify_one();
-        let sender = state.subscribers.get_or_insert_with(|| broadcast::channel(SUBSCRIBER_LAG_MAX).0);
-        sender.subscribe()
+        state.subscribers.subscribe(colony)
     }
 
     /// Dispatches new events to waiters and subscribers.
@@ -152,15 +176,16 @@ impl WaiterRegistry {
             // Events were lost, so every client must reread the tables.
             state.next = feed.next();
             state.groups.values().for_each(wake_all);
-            state.subscribers = None;
+            state.subscribers.0.clear();
             return;
         };
+        if !events.is_empty() {
+            state.subscribers.remove_unused();
+        }
         state.next += events.len() as u64;
         for event in events {
             state.wake(shared, &event);
-            if state.subscribers.as_ref().is_some_and(|sender| sender.send(event).is_err()) {
-                state.subscribers = None;
-            }
+            state.subscribers.send(event);
         }
     }
 }
@@ -180,7 +205,7 @@ impl RegistryState {
         let Some(placement) = process.filter(Process::is_ready).and_then(|process| process.placement) else {
             return;
         };
-        let location = placement.location.to_lowercase();
+        let (location, names) = (placement.location.to_lowercase(), HashSet::<Name>::from_iter(names));
         let fits = |waiter: &&mut Waiter| {
             waiter.woken_for.is_none()
                 && placement.needs.fit_within(waiter.offer)
@@ -222,5 +247,25 @@ pub(super) async fn run_dispatcher(shared: Weak<ColoniesState>, mut visible: wat
         } else if visible.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn burst_in_one_colony_does_not_make_subscribers_of_another_lag() {
+        let event =
+            |colony| Arc::new(JobsEvent { colony: ObjectNumber(colony), kind: JobsEventKind::Resumed });
+        let mut channels = ColonyChannels::default();
+        let [mut quiet, mut busy] = [1, 2].map(|colony| channels.subscribe(ObjectNumber(colony)));
+        channels.send(event(1));
+        (0..=SUBSCRIBER_LAG_MAX).for_each(|_| channels.send(event(2)));
+        assert_eq!(quiet.try_recv(), Ok(event(1)));
+        assert_eq!(busy.try_recv(), Err(broadcast::error::TryRecvError::Lagged(1)));
+        drop(busy);
+        channels.remove_unused();
+        assert_eq!(channels.0.len(), 1);
     }
 }
