@@ -12,15 +12,28 @@ use quorate_admin::overview::all_colonies;
 use quorate_colonies_wire::objects;
 use quorate_member::MemberHandle;
 use quorate_models::jobs::tables::JOBS_BACKLOG;
-use quorate_models::jobs::{self, BacklogEntry, HistoryItem, Identity, JobsAction, ObjectId, ObjectNumber};
+use quorate_models::jobs::{
+    self, BacklogEntry, HistoryItem, Identity, JobsAction, ObjectId, ObjectNumber, StoredObject,
+};
+use quorate_net::json::{estimated_tree_bytes, fields};
+use serde_json::value::RawValue;
 
 use super::admin::render_colony;
 use super::error::ColoniesError;
+use super::listing::ObjectQuery;
 use super::{Colonies, ColoniesState, Config};
 
 const PAGE_ENTRIES_MAX: usize = 1000;
 /// A page ends with the first entry that takes it over this size.
 const PAGE_BYTES: usize = 4 << 20;
+/// A process counts as at least this fraction of its parsed form, which can be a hundred times its text.
+const TREE_BYTES_PER_PAGE_BYTE: usize = 16;
+/// A process is written without its input if that would take more memory when parsed. The history has the same
+/// data as the outputs of its parents.
+const INPUT_TREE_BYTES_MAX: usize = 128 << 20;
+/// A census has this many executors of a colony, and this many bytes of their capabilities and allocations.
+const CENSUS_EXECUTORS_MAX: usize = 50_000;
+const CENSUS_DOCUMENT_BYTES_MAX: u64 = 32 << 20;
 /// How long a removal waits for the history to catch up with the objects that it removes.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -159,13 +172,17 @@ impl HistoryBacklog {
         match entry.item {
             HistoryItem::Process(number) => {
                 let Some(json) = shared.render_process(number).await? else { return Ok(0) };
+                let json = without_large_input(json, INPUT_TREE_BYTES_MAX);
                 let process = serde_json::from_str(json.get());
                 page.processes.push(
                     process.map_err(|error| {
                         ColoniesError::new(500, format!("cannot parse a process: {error}"))
                     })?,
                 );
-                Ok(json.get().len())
+                Ok(json
+                    .get()
+                    .len()
+                    .max(estimated_tree_bytes(json.get().as_bytes()) / TREE_BYTES_PER_PAGE_BYTE))
             }
             HistoryItem::Graph(number) => {
                 let Some(graph) = jobs::get_graph(&store.read(), number) else { return Ok(0) };
@@ -205,12 +222,35 @@ impl HistoryBacklog {
         for colony in colonies {
             let (mut statistics, mut executors) = (objects::Statistics::default(), Vec::new());
             shared.add_colony_statistics(colony.number, &mut statistics).await;
-            for executor in shared.list_objects::<jobs::Executor>(colony.number, b"").await? {
+            let query = ObjectQuery { max: CENSUS_EXECUTORS_MAX, ..ObjectQuery::all(colony.number, b"") };
+            let mut stored = shared.select_objects::<jobs::Executor>(query, |_| true).await?;
+            omit_documents_beyond(&mut stored, CENSUS_DOCUMENT_BYTES_MAX);
+            for executor in stored {
                 executors.push(shared.render_executor(&colony.value.name, &executor).await?);
             }
             all.push(ColonyCensus { colony: render_colony(&colony.value), statistics, executors });
         }
         Ok(all)
+    }
+}
+
+/// Removes the input of a rendered process if its parsed form would exceed `tree_bytes_max`.
+fn without_large_input(process: Box<RawValue>, tree_bytes_max: usize) -> Box<RawValue> {
+    let is_large = |json: &RawValue| estimated_tree_bytes(json.get().as_bytes()) > tree_bytes_max;
+    if !is_large(&process) {
+        return process;
+    }
+    let mut fields = fields(process.get().as_bytes()).expect("a process is an object");
+    fields.retain(|name, value| name != "in" || !is_large(value));
+    serde_json::value::to_raw_value(&fields).expect("the process is serializable")
+}
+
+/// Drops the references to the documents that do not fit in a total of `bytes_max`.
+fn omit_documents_beyond<O>(objects: &mut [StoredObject<O>], bytes_max: u64) {
+    let mut free_bytes = bytes_max;
+    for object in objects {
+        object.body = object.body.filter(|body| u64::from(body.len) <= free_bytes);
+        free_bytes -= object.body.map_or(0, |body| u64::from(body.len));
     }
 }
 
@@ -233,6 +273,30 @@ impl ColoniesState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_input_that_is_large_when_parsed_is_omitted() {
+        let json = r#"{"in":[{"":0},{"":0},{"":0}],"out":[{"":0},{"":0},{"":0}]}"#;
+        let lens = |tree_bytes_max| {
+            let raw = RawValue::from_string(json.to_owned()).expect("the text is valid JSON");
+            let process: objects::Process =
+                serde_json::from_str(without_large_input(raw, tree_bytes_max).get())
+                    .expect("the process can be parsed");
+            [process.input.len(), process.out.len()]
+        };
+        assert_eq!([1000, 3000, 10_000].map(lens), [[0, 3], [3, 3], [3, 3]]);
+    }
+
+    #[test]
+    fn documents_are_loaded_only_while_they_fit() {
+        let mut objects = [6, 5, 4, 1].map(|len| StoredObject {
+            number: ObjectNumber(1),
+            value: (),
+            body: Some(quorate_store::BodyLocation { segment: 1, offset: 0, len }),
+        });
+        omit_documents_beyond(&mut objects, 10);
+        assert_eq!(objects.map(|object| object.body.is_some()), [true, false, true, false]);
+    }
 
     #[test]
     fn reused_position_with_later_time_is_not_covered() {
