@@ -79,6 +79,8 @@ const UNKNOWN_SIGNER_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 pub struct Config {
     /// The maximum size of a request.
     pub request_bytes_max: usize,
+    /// The memory budget for the responses to all clients.
+    pub response_bytes_max: usize,
     /// The time zone of cron expressions, as a name from the time zone database. Empty means UTC.
     pub timezone: String,
     /// The servers of the cluster, as configured at startup.
@@ -97,6 +99,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             request_bytes_max: 1536 * 1024,
+            response_bytes_max: 256 << 20,
             timezone: String::new(),
             servers: Vec::new(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -164,11 +167,11 @@ impl Colonies {
         Self {
             shared: Arc::new(ColoniesState {
                 handle,
+                response_budget: MemoryBudget::new(config.response_bytes_max),
                 config,
                 waiters,
                 signers: signers::SignerCache::default(),
                 sockets: WebSocketAcceptor::default(),
-                response_budget: MemoryBudget::new(response_budget::RESPONSE_BYTES_MAX),
                 colony_queues: colony_queues::ColonyQueues::default(),
                 dispatcher_started: AtomicBool::new(false),
                 is_bootstrapped: AtomicBool::new(false),

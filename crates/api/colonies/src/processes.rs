@@ -174,12 +174,12 @@ impl ColoniesState {
                 assignment.is_delivered = true;
                 Ok(rendered.map(|process| ResponsePayload::json(&process)))
             }
-            Err(error) if !response_budget::reset_account() => Err(error),
+            Err(error) if response_budget::reset_account() <= self.config.response_bytes_max => Err(error),
             Err(_) => {
                 let reason = format!(
                     "The process cannot be assigned, because with its inputs it exceeds the {} MiB that a \
                      response may hold; pass large data as files",
-                    (response_budget::RESPONSE_BYTES_MAX / response_budget::COPIES_PER_BODY) >> 20
+                    (self.config.response_bytes_max / response_budget::COPIES_PER_BODY) >> 20
                 );
                 let outcome = ProcessOutcome::Failure { errors: serde_json::json!([reason]).to_string() };
                 self.propose(assignment.executor, JobsAction::Close { process, outcome }).await?;

@@ -22,9 +22,9 @@ use super::response_budget::COPIES_PER_BODY;
 const EMPTY_ARRAY: &str = "[]";
 /// The number of a workflow's processes that are read under one lock. A submitted workflow has fewer.
 const NODES_PER_PAGE: usize = 1024;
-/// A closed process is rendered without its parents' outputs if they exceed this size. Otherwise neither the
-/// process nor any list that contains it could be read.
-const CLOSED_INPUT_BYTES_MAX: u64 = 64 << 20;
+/// A closed process is rendered without its parents' outputs if they exceed this fraction of the response
+/// budget. Otherwise neither the process nor any list that contains it could be read.
+const CLOSED_INPUT_BUDGET_DIVISOR: usize = 4;
 
 /// A process as it is sent to clients. JSON that a client supplied is passed through verbatim.
 #[derive(Serialize)]
@@ -69,7 +69,7 @@ struct ProcessSnapshot {
 }
 
 impl ProcessSnapshot {
-    fn new(tables: &Tables, number: ObjectNumber) -> Option<Self> {
+    fn new(tables: &Tables, number: ObjectNumber, closed_input_bytes_max: usize) -> Option<Self> {
         let (process, body) = jobs::process_and_body(tables, number)?;
         let (parents, children) = match process.graph {
             Some(_) => jobs::parents_and_children(tables, number),
@@ -80,7 +80,7 @@ impl ProcessSnapshot {
             _ => parents.iter().filter_map(|parent| jobs::outcome(tables, *parent)).collect(),
         };
         let input_bytes: u64 = parent_outcomes.iter().map(|body: &BodyLocation| u64::from(body.len)).sum();
-        if process.state.is_closed() && input_bytes > CLOSED_INPUT_BYTES_MAX {
+        if process.state.is_closed() && input_bytes > closed_input_bytes_max as u64 {
             parent_outcomes.clear();
         }
         Some(Self {
@@ -116,7 +116,8 @@ impl ColoniesState {
     async fn snapshot_of(&self, number: ObjectNumber) -> Result<Option<ProcessSnapshot>, ColoniesError> {
         let parts = jobs::process_part_count(&self.handle.store().read(), number);
         self.reserve_parts(parts).await?;
-        Ok(ProcessSnapshot::new(&self.handle.store().read(), number))
+        let closed_input_bytes_max = self.config.response_bytes_max / CLOSED_INPUT_BUDGET_DIVISOR;
+        Ok(ProcessSnapshot::new(&self.handle.store().read(), number, closed_input_bytes_max))
     }
 
     /// Returns the JSON of a process, or `None` if it does not exist.

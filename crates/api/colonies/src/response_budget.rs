@@ -16,7 +16,6 @@ use quorate_store::BodyLocation;
 use super::ColoniesState;
 use super::error::ColoniesError;
 
-pub(super) const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// While a response is built, a loaded body exists at most this many times: as JSON twice, or once and as
 /// base64.
 pub(super) const COPIES_PER_BODY: usize = 3;
@@ -67,10 +66,10 @@ pub(super) fn record_write() {
     with_account(|account| account.has_written = true);
 }
 
-/// Releases what the current request has reserved, so that it can build another response. Returns whether a
-/// reservation failed that is larger than the whole budget.
-pub(super) fn reset_account() -> bool {
-    with_account(|account| std::mem::take(account).rejected_bytes > RESPONSE_BYTES_MAX).unwrap_or(false)
+/// Releases what the current request has reserved, so that it can build another response. Returns the size
+/// of the last reservation that failed, or 0.
+pub(super) fn reset_account() -> usize {
+    with_account(|account| std::mem::take(account).rejected_bytes).unwrap_or(0)
 }
 
 impl ColoniesState {

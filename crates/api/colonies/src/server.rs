@@ -55,6 +55,8 @@ pub struct Settings {
     pub timezone: String,
     /// The maximum size of a request, in bytes.
     pub request_bytes_max: usize,
+    /// The memory budget for the responses to all clients, in bytes.
+    pub response_bytes_max: usize,
     /// The server's owner and the settings that apply to all servers of the cluster.
     pub policy: ClusterSettings,
     /// The address of the web console. See [`ServerConfig::console`].
@@ -95,6 +97,7 @@ impl Settings {
             nonces: NoncePolicy::default(),
             timezone: String::new(),
             request_bytes_max: crate::Config::default().request_bytes_max,
+            response_bytes_max: crate::Config::default().response_bytes_max,
             policy: ClusterSettings::default(),
             console: String::new(),
             traces: None,
@@ -108,6 +111,7 @@ impl Settings {
         let urls = [format!("{scheme}://{}:{}", self.api_host, self.api_port)];
         let config = crate::Config {
             request_bytes_max: self.request_bytes_max,
+            response_bytes_max: self.response_bytes_max,
             timezone: self.timezone.clone(),
             nonces: self.nonces,
             servers: self.servers.clone(),

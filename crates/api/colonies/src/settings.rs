@@ -112,12 +112,26 @@ pub fn read(
         }
         settings.request_bytes_max = bytes;
     }
+    read_response_budget(&lookup, &mut settings)?;
     if lookup("COLONIES_DB_HOST").is_some() && flags.store != Some(HistoryStore::Postgres) {
         notes.push(
             "COLONIES_DB_...: ignored without --store postgres, because no database is needed".to_owned(),
         );
     }
     Ok(ColoniesStartup { settings, notes })
+}
+
+fn read_response_budget(lookup: EnvLookup<'_>, settings: &mut Settings) -> Result<(), String> {
+    let Some(bytes) = number::<usize>(lookup, "COLONIES_RESPONSE_BYTES")? else { return Ok(()) };
+    // The response to the largest request must fit.
+    let bytes_min = 8 * settings.request_bytes_max;
+    if bytes < bytes_min {
+        return Err(format!(
+            "COLONIES_RESPONSE_BYTES: must be at least {bytes_min}, eight times the request size limit"
+        ));
+    }
+    settings.response_bytes_max = bytes;
+    Ok(())
 }
 
 fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<ClusterSettings, String> {

@@ -130,7 +130,7 @@ fn published_key_is_reported_and_unusable_for_web_pages_and_unknown_signers_are_
     assert_eq!(post(&own_key, &list, "http://page.example").0, 200);
 }
 
-/// A `quorate dev` cluster, with the environment variables that let commands reach its colony.
+/// A `quorate dev` cluster or a single server, with the environment variables that let commands reach its colony.
 struct DevColony {
     _dev: Process,
     /// The Colonies API address of the first member.
@@ -149,6 +149,34 @@ impl DevColony {
         let pairs = text.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
         let variables = pairs.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned()));
         Self { _dev: dev, address: format!("127.0.0.1:{}", base + 3), variables: variables.collect() }
+    }
+
+    /// Starts a single server with additional settings. One key owns the server and its colony, and belongs to
+    /// an executor of the type `cli`.
+    fn start_server(dir: &Path, settings: &[(&str, &str)]) -> Self {
+        let (key, port) = (PrivateKey::generate().expect("a key can be generated"), free_ports(3));
+        let line = format!(
+            "colonies server start --insecure --port {port} --etcdname s --etcdhost 127.0.0.1 --etcdclientport {} \
+             --etcdpeerport {} --etcddatadir .",
+            port + 1,
+            port + 2
+        );
+        let (mut command, id) = (Command::new(binary()), hex::encode(key.identity()));
+        command.args(line.split(' ')).current_dir(dir).env_clear();
+        command.env("COLONIES_SERVER_ID", &id).envs(settings.iter().copied());
+        let mut server = Process::start(&mut command, &dir.join("log")).expect("the process starts");
+        server.wait_for_output("server is ready").expect("the wait does not time out");
+        let variables = vec![
+            ("COLONIES_PRVKEY".to_owned(), key.reveal()),
+            ("COLONIES_COLONY_NAME".to_owned(), "c".to_owned()),
+        ];
+        let colony = Self { _dev: server, address: format!("127.0.0.1:{port}"), variables };
+        let executor =
+            json!({ "colonyname": "c", "executorname": "e", "executortype": "cli", "executorid": id });
+        colony.call_json(&json!({ "msgtype": "addcolonymsg", "colony": { "name": "c", "colonyid": id } }));
+        colony.call_json(&json!({ "msgtype": "addexecutormsg", "executor": executor }));
+        colony.call_json(&json!({ "msgtype": "approveexecutormsg", "colonyname": "c", "executorname": "e" }));
+        colony
     }
 
     fn variable(&self, name: &str) -> &str {
@@ -307,10 +335,11 @@ fn large_removal_is_complete_when_it_is_acknowledged() {
 #[test]
 fn process_whose_inputs_exceed_the_response_budget_fails_and_stays_readable() {
     let (_guard, dir) = scratch();
-    let colony_env = DevColony::start(&dir);
+    let limits = [("COLONIES_REQUEST_BYTES", "262144"), ("COLONIES_RESPONSE_BYTES", "3145728")];
+    let colony_env = DevColony::start_server(&dir, &limits);
     let colony = colony_env.variable("COLONIES_COLONY_NAME");
     let function = |node: &str, parents: &[String]| json!({ "nodename": node, "conditions": { "executortype": "cli", "dependencies": parents } });
-    let parents: Vec<String> = (0..90).map(|index| index.to_string()).collect();
+    let parents: Vec<String> = (0..12).map(|index| index.to_string()).collect();
     let functions: Vec<Value> =
         parents.iter().map(|node| function(node, &[])).chain([function("last", &parents)]).collect();
     let spec = json!({ "colonyname": colony, "functionspecs": functions });
@@ -319,12 +348,12 @@ fn process_whose_inputs_exceed_the_response_budget_fails_and_stays_readable() {
     for _ in &parents {
         let id = colony_env.call_json(&assign)["processid"].take();
         colony_env.call_json(
-            &json!({ "msgtype": "closesuccessfulmsg", "processid": id, "out": ["x".repeat(1_000_000)] }),
+            &json!({ "msgtype": "closesuccessfulmsg", "processid": id, "out": ["x".repeat(120_000)] }),
         );
     }
     assert_eq!(colony_env.call(&assign).0, 404);
     let last =
-        colony_env.call_json(&json!({ "msgtype": "getprocessmsg", "processid": graph["processids"][90] }));
+        colony_env.call_json(&json!({ "msgtype": "getprocessmsg", "processid": graph["processids"][12] }));
     assert!(last["state"] == 3 && last["errors"].to_string().contains("cannot be assigned"), "{last}");
 }
 
