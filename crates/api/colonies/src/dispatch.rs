@@ -19,6 +19,8 @@ use super::{ColoniesState, colony_queues, response_budget};
 
 /// How long a request waits for the progress of unfinished work before it checks that there is a quorum.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A request lets the other tasks of its thread run after each body of at least this size.
+const LARGE_BODY_BYTES: u32 = 256 << 10;
 
 /// A request whose signer has been recovered.
 pub(super) struct SignedCall {
@@ -42,6 +44,15 @@ impl SignedCall {
 }
 
 pub(super) type HandlerResult = Result<ResponsePayload, ColoniesError>;
+
+/// Loading a cached body never suspends, so a request that loads many would otherwise hold its thread.
+async fn yield_after_loading(body: BodyLocation) {
+    if body.len >= LARGE_BODY_BYTES {
+        tokio::task::yield_now().await;
+    } else {
+        tokio::task::coop::consume_budget().await;
+    }
+}
 
 impl ColoniesState {
     pub(super) async fn dispatch(self: &Arc<Self>, call: SignedCall) -> HandlerResult {
@@ -234,6 +245,7 @@ impl ColoniesState {
     /// Loads a body that is only inspected or already reserved, without counting it against the response budget.
     pub(super) async fn load_uncounted(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
         let loaded = self.handle.load(location).await;
+        yield_after_loading(location).await;
         loaded.map_err(|error| ColoniesError::new(500, format!("cannot read the requested data: {error}")))
     }
 
@@ -292,5 +304,22 @@ impl ColoniesState {
             Ok((colony, _)) => Ok(colony.number),
             Err(_) => Ok(jobs::check_colony_owner(&tables, colony, signer)?.number),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn large_body_suspends_its_request_and_a_small_one_does_not() {
+        let suspends = |len| {
+            let loaded = pin!(yield_after_loading(BodyLocation { segment: 1, offset: 0, len }));
+            loaded.poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        };
+        assert_eq!([100, LARGE_BODY_BYTES].map(suspends), [false, true]);
     }
 }

@@ -151,7 +151,6 @@ impl ColoniesState {
                         break;
                     }
                 }
-                tokio::task::coop::consume_budget().await;
             }
         }
         Ok(ResponsePayload::json(&rendered))
