@@ -39,8 +39,8 @@ pub enum AuthorizedAt {
 
 /// The maximum length of a permission's key, and of its range end.
 pub const PERMISSION_KEY_BYTES_MAX: usize = 31 * 1024;
-/// The maximum length of a user's full name.
-pub const FULL_NAME_BYTES_MAX: usize = 1024;
+/// The maximum length of a user's full name, which shares a row with one byte of flags.
+pub const FULL_NAME_BYTES_MAX: usize = quorate_store::ROW_BYTES_MAX - 1;
 /// The maximum length of the secret with which members sign tokens.
 pub const SECRET_BYTES_MAX: usize = 64;
 
