@@ -273,6 +273,10 @@ impl OpenUploads {
         progress: &mut AppendProgress,
     ) -> Result<StreamsResult, MissingLeaves> {
         let Some(open) = self.0.get(&upload_id) else { return Ok(StreamsResult::Upload(UploadResult::Lost)) };
+        if append.writes.iter().all(|write| write.events.is_empty()) {
+            // This append may write to the tables and then discard the chunks. It is too late to load them then.
+            chunks_between(tables, &upload_id.0.to_be_bytes(), &upload_id.next().0.to_be_bytes())?;
+        }
         let before = meta(tables).position;
         let result = if open.stored_bytes == open.reserved_bytes || planted!(AppendHalfUploaded) {
             let AppendProgress { loaded, validated } = progress;
