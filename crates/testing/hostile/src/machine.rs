@@ -98,7 +98,7 @@ pub struct Applied {
     pub command_bytes: u64,
     /// Whether the result is a rejection.
     pub is_rejected: bool,
-    /// Whether the command changed a replicated table.
+    /// Whether the command changed the hash of a replicated table.
     pub has_changes: bool,
     pub cost: Cost,
 }

@@ -12,6 +12,9 @@ use super::job_values::{Actor, TRIGGER_MAX};
 use crate::draw::Draw;
 use crate::machine::TERM;
 
+/// An attempt that many assignments use, so that some are retries and some can be undone.
+const REPEATED_ATTEMPT: AssignAttempt = AssignAttempt([1; 16]);
+
 generators! {
     "jobs", |command| quorate_models::Command::Jobs(Box::new(command)), Action;
     Bootstrap, 0, Action::Bootstrap { .. } => |draw| {
@@ -107,7 +110,7 @@ generators! {
         sent(actor.executor.id, Action::Assign { colony: actor.colony, attempt, offer })
     };
     Unassign, 6, Action::Unassign { .. } => |draw| {
-        let (process, attempt) = (draw.running()?, attempt(draw));
+        let (process, attempt) = (draw.running()?, REPEATED_ATTEMPT);
         sent(process.executor, Action::Unassign { process: process.number, attempt })
     };
     SetOutput, 3, Action::SetOutput { .. } => |draw| {
@@ -290,9 +293,9 @@ fn rare_limit(draw: &mut Draw<'_>) -> u32 {
     if draw.one_in(4) { draw.number_u32() } else { 0 }
 }
 
-/// Returns one of a few attempts, so that some are retries and some can be undone.
+/// Returns a new attempt, or the repeated one.
 fn attempt(draw: &mut Draw<'_>) -> AssignAttempt {
-    AssignAttempt(if draw.one_in(3) { [1; 16] } else { draw.array() })
+    if draw.one_in(3) { REPEATED_ATTEMPT } else { AssignAttempt(draw.array()) }
 }
 
 /// Removes the process or workflow `one`, or all of the colony's.

@@ -85,7 +85,7 @@ pub(super) fn dispatch(draw: &mut Draw<'_>) -> Option<Command> {
     let Connected { subscription, number: consumer, row } = connected(draw)?;
     let free = (row.capacity as usize).saturating_sub(row.in_flight.len());
     let count = free.min(if draw.is_extreme() { IN_FLIGHT_MAX as usize } else { 4 });
-    let waiting = subscriptions::waiting(draw.tables, subscription.number, count).into_iter();
+    let waiting = subscriptions::waiting(draw.tables, subscription.number, count).into_iter().take(count);
     let mut positions: Vec<DeliveryPosition> =
         waiting.filter(|(_, event)| event.park_reason.is_none()).map(|(position, _)| position).collect();
     let source = if draw.one_in(4) { DeliverySource::Parked } else { DeliverySource::Subscribed };

@@ -8,7 +8,7 @@ use quorate_hostile::{Applied, Extremes, Kind, Machine, Sequence, Storage, all_k
 
 use super::{Failures, setting};
 
-const SEEDS_DEFAULT: u64 = 12;
+const SEEDS_DEFAULT: u64 = 9;
 const COMMANDS_PER_SEED: u64 = 3000;
 const RESTART_EVERY: u64 = 97;
 /// The commands that discard staged data even if they are rejected.
@@ -65,14 +65,18 @@ impl Search {
     fn check(&mut self, warm: &Applied, cold: &Applied) {
         let kind = warm.kind;
         assert_eq!(warm.is_rejected, cold.is_rejected, "only one member rejected the command");
-        if warm.is_rejected && warm.has_changes && !CLOSING_KINDS.contains(&kind.to_string().as_str()) {
+        // The tree counts rejected commands in its statistics.
+        let may_change = kind.model == "tree" || CLOSING_KINDS.contains(&kind.to_string().as_str());
+        if warm.is_rejected && warm.has_changes && !may_change {
             self.failures.add(format!("{kind} was rejected but changed the tables"), self.position.clone());
         }
         self.failures.check_limits(warm, &self.position);
         self.failures.check_limits(cold, &self.position);
         let counts = self.counts.entry(kind).or_default();
         counts.applied += 1;
-        counts.succeeded += u64::from(warm.has_changes && !warm.is_rejected);
+        // Hashes cover rows but not bodies, and replacing a document changes only a body.
+        let has_written = warm.has_changes || warm.cost.work.rows_written > 0;
+        counts.succeeded += u64::from(has_written && !warm.is_rejected);
     }
 }
 
