@@ -79,6 +79,11 @@ where
                     return Err(error.with_outcome(outcome));
                 }
                 Err(error) if error.is_unrecoverable() => return Err(error),
+                // The deadline cut this attempt short, so an earlier error says more about the cause.
+                Err(error)
+                    if error.kind() == ErrorKind::Unreachable
+                        && last_error.is_some()
+                        && Instant::now() >= deadline => {}
                 Err(error) if error.is_member_specific() => last_error = Some(error),
                 Err(error) if policy == CallPolicy::Write => return Err(error),
                 Err(error) if error.is_transient() => last_error = Some(error),
