@@ -360,7 +360,7 @@ fn one_of_two_candidates_leads_and_observers_are_notified() {
 fn members_are_added_changed_and_removed() {
     let fixture = CtlFixture::start(1, &[]);
     let added = fixture.ctl(&["member", "add", "m2", "--peer-urls=http://127.0.0.1:1", "--learner"]);
-    let id = added.split(' ').nth(1).expect("an ID is present").to_owned();
+    let id = added.split_whitespace().nth(1).expect("an ID is present").to_owned();
     assert!(added.contains("\nETCD_NAME=\"m2\"\n"), "{added}");
     assert!(added.contains("m2=http://127.0.0.1:1") && added.contains("m1=http://"), "{added}");
     assert!(added.ends_with("ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"), "{added}");
@@ -370,11 +370,11 @@ fn members_are_added_changed_and_removed() {
     assert_eq!(listed["members"].as_array().map(Vec::len), Some(2), "{listed}");
     assert!(fixture.ctl_error(&["member", "promote", &id]).contains("in sync with leader"));
     let updated = fixture.ctl(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
-    assert!(updated.starts_with(&format!("Member {id} updated in cluster ")), "{updated}");
+    assert!(updated.starts_with(&format!("Member {id:>16} updated in cluster ")), "{updated}");
     let info = String::from_utf8(fixture.run(&["cluster", "info"]).stdout).expect("the text is valid UTF-8");
     assert!(info.contains("not started"), "{info}");
     let removed = fixture.ctl(&["member", "remove", &id]);
-    assert!(removed.starts_with(&format!("Member {id} removed from cluster ")), "{removed}");
+    assert!(removed.starts_with(&format!("Member {id:>16} removed from cluster ")), "{removed}");
     assert!(fixture.ctl_error(&["member", "remove", &id]).contains("member not found"));
     assert_eq!(fixture.run(&["ctl", "member", "remove", "m2"]).status.code(), Some(2));
 }
