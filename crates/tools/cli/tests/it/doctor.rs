@@ -2,7 +2,6 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorate_api_etcd3::migrate::BACKUP_MAGIC;
 use quorate_interop::{Ca, Cluster, Process, free_ports, wait_until};
 use serde_json::Value;
 
@@ -28,7 +27,11 @@ fn a_busy_port_an_expired_certificate_and_an_old_backup_are_found() {
     let ca = Ca::new(&dir, "ca");
     let (expired, _) = ca.sign_expired(&dir, "old");
     let busy = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is available");
-    for (name, content) in [("old", BACKUP_MAGIC), ("new.part", BACKUP_MAGIC), ("notes", b"whatever")] {
+    super::format_versions::create_data_and_backup(&dir);
+    let backup = std::fs::read(dir.join("backup")).expect("the backup is readable");
+    // The format version follows the eight bytes of the magic number.
+    let other_version = [&backup[..8], &[0; 4], &backup[12..]].concat();
+    for (name, content) in [("old", &backup), ("new.part", &backup), ("other version", &other_version)] {
         std::fs::write(backups.join(name), content).expect("the file is accessible");
     }
     let old = std::fs::File::open(backups.join("old")).expect("the file is accessible");

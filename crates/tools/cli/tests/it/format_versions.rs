@@ -28,7 +28,7 @@ pub(super) fn read_tree(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 }
 
 /// Runs a cluster in `dir/data`, writes its backup to `dir/backup`, and kills it.
-fn create_data_and_backup(dir: &Path) {
+pub fn create_data_and_backup(dir: &Path) {
     let port = free_ports(26);
     let mut command = Command::new(binary());
     command.args(["dev", &format!("--port-base={port}"), "--data-dir"]).arg(dir.join("data"));
