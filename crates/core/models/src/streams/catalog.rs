@@ -23,7 +23,7 @@ const KEY_BYTES_MAX: usize = 64;
 /// The number of bytes of a long name that its key retains. The rest of the key is a hash of the name.
 const KEY_PREFIX_BYTES: usize = 40;
 /// The maximum number of leaves that a command requests at a time.
-const LEAVES_PER_REQUEST_MAX: usize = 256;
+pub(super) const LEAVES_PER_REQUEST_MAX: usize = 256;
 
 /// Returns the key under which a stream is stored. A short name is its own key, so that streams with similar
 /// names share leaves.

@@ -3,14 +3,14 @@
 
 pub(super) mod import;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_codec::put_varint;
 use quorate_ids::LogIndex;
 use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
-use super::catalog::{LoadedStreams, MissingLeaves, put_stream};
+use super::catalog::{LEAVES_PER_REQUEST_MAX, LoadedStreams, MissingLeaves, put_stream};
 use super::command::{
     AppendCommand, AppendPart, AppendRejection, ExpectedState, LimitsUpdate, NewEvent, StreamLimits,
     StreamWrite, StreamsResult,
@@ -149,7 +149,9 @@ impl<'a> Appender<'a> {
         self.loaded.load(self.tables, append.validated_streams())?;
         let unchanged = self.meta;
         self.streams = std::mem::take(&mut validated.projected);
-        let early_result = self.validate_all(append, validated);
+        let early_result = self
+            .validate_all(append, validated)
+            .map_err(|leaf| self.with_upcoming_leaves(leaf, append, validated));
         // The projected rows refer to events that do not exist yet, so they must not be used for writing.
         (validated.projected, self.meta) = (std::mem::take(&mut self.streams), unchanged);
         if let Some(result) = early_result? {
@@ -204,6 +206,32 @@ impl<'a> Appender<'a> {
             position,
             revisions: validated.duplicates.iter().map(|duplicate| Some(duplicate.revision)).collect(),
         }))
+    }
+
+    /// Adds the leaves that duplicate detection will need next to the one that it is missing. Otherwise a retry
+    /// of old events would wait for the disk once for each of them.
+    fn with_upcoming_leaves(
+        &self,
+        MissingLeaf(first): MissingLeaf,
+        append: &AppendCommand,
+        validated: &AppendValidation,
+    ) -> MissingLeaves {
+        let mut leaves = BTreeSet::from([first]);
+        // Until one event has matched, this is more likely a conflict, which needs nothing else.
+        let is_retry = validated.duplicate_prefix.events > 0 || !validated.duplicates.is_empty();
+        let upcoming = append.writes[validated.writes..].iter().flat_map(|write| {
+            let row = self.loaded.get(&write.stream).filter(|_| !write.events.is_empty());
+            let start = row.and_then(|row| self.first_revision_if_retry(row, write));
+            let revisions = start.into_iter().flat_map(move |start| start..row.map_or(0, |row| row.count));
+            write.events.iter().zip(revisions).map(move |(event, revision)| (write, event, revision))
+        });
+        let count = if is_retry { LEAVES_PER_REQUEST_MAX - 1 } else { 0 };
+        for (write, event, revision) in upcoming.skip(validated.duplicate_prefix.events).take(count) {
+            if let Err(MissingLeaf(leaf)) = self.position_if_stored(&write.stream, event, revision) {
+                leaves.insert(leaf);
+            }
+        }
+        MissingLeaves(leaves.into_iter().collect())
     }
 
     fn row(&self, name: &Bytes) -> Option<&StreamRow> {
@@ -268,6 +296,18 @@ impl<'a> Appender<'a> {
         })
     }
 
+    /// Returns the revision that the first event of `write` has if an earlier attempt succeeded. The write must
+    /// have events.
+    fn first_revision_if_retry(&self, row: &StreamRow, write: &StreamWrite) -> Option<u64> {
+        match write.expected {
+            ExpectedState::Revision(revision) => Some(revision.saturating_add(1)),
+            ExpectedState::NoStream => Some(0),
+            ExpectedState::Any | ExpectedState::StreamExists | ExpectedState::EverExisted => {
+                self.recent(row, &write.events[0]).map(|recent| recent.revision)
+            }
+        }
+    }
+
     /// Detects events that a client resends because it did not receive the result of an earlier attempt.
     fn detect_duplicate(
         &self,
@@ -275,13 +315,7 @@ impl<'a> Appender<'a> {
         write: &StreamWrite,
         duplicate_prefix: &mut DuplicatePrefix,
     ) -> Result<Option<WriteValidation>, MissingLeaf> {
-        let first = match write.expected {
-            ExpectedState::Revision(revision) => Some(revision.saturating_add(1)),
-            ExpectedState::NoStream => Some(0),
-            ExpectedState::Any | ExpectedState::StreamExists | ExpectedState::EverExisted => {
-                self.recent(row, &write.events[0]).map(|recent| recent.revision)
-            }
-        };
+        let first = self.first_revision_if_retry(row, write);
         let Some(first) = first.filter(|first| *first < row.count && !planted!(AppendTwice)) else {
             return Ok(None);
         };

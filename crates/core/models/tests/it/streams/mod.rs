@@ -40,6 +40,8 @@ struct StreamsMachine {
     cached_leaves_max: usize,
     /// The number of leaves that commands and reads have loaded.
     loads: Cell<usize>,
+    /// The number of times that the last command waited for leaves.
+    waits: usize,
 }
 
 fn name(text: &str) -> Bytes {
@@ -82,6 +84,7 @@ impl StreamsMachine {
             now: 0,
             cached_leaves_max: usize::MAX,
             loads: Cell::new(0),
+            waits: 0,
         }
     }
 
@@ -103,7 +106,10 @@ impl StreamsMachine {
         loop {
             let step = self.streams.apply(&mut self.store.write(), command, &timestamps, &mut cursor);
             match step {
-                ApplyStep::Done(result) => break result,
+                ApplyStep::Done(result) => {
+                    self.waits = loads;
+                    break result;
+                }
                 ApplyStep::More => {}
                 ApplyStep::NeedBodies(leaves) => {
                     loads += 1;

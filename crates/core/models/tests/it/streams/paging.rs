@@ -71,10 +71,23 @@ fn retry_of_an_event_that_is_no_longer_recent_is_recognized() {
     let mut machine = StreamsMachine::new();
     let first = append_one(write("a", ExpectedState::NoStream, [0]));
     let done = machine.run(&first);
+    // These events are more than a leaf apart.
+    for id in 0..50 {
+        machine.run(&append_one(write("scattered", ExpectedState::Any, [id])));
+        machine.run(&append_one(write("between", ExpectedState::Any, id * 200..id * 200 + 200)));
+    }
     for batch in 0..RECENT_EVENTS / 10_000 {
         machine.run(&append_one(write("b", ExpectedState::Any, batch * 10_000..(batch + 1) * 10_000)));
     }
     assert_eq!(machine.run(&first), done);
+    let retry = append_one(write("scattered", ExpectedState::NoStream, 0..50));
+    let loads = cold_loads(&mut machine, |machine| {
+        assert_eq!(
+            machine.run(&retry),
+            StreamsResult::Done { position: 49 * 201 + 2, revisions: vec![Some(49)] }
+        );
+    });
+    assert!(loads > 25 && machine.waits <= 5, "{loads} leaves in {} batches", machine.waits);
     assert!(matches!(
         machine.run(&append_one(write("a", ExpectedState::NoStream, [1]))),
         StreamsResult::Rejected { .. }
