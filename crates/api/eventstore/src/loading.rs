@@ -17,6 +17,35 @@ const CONCURRENT_READS_MAX: usize = 8;
 const READ_AHEAD_EVENT_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of stream rows that are looked up under one acquisition of the tables' lock.
 const ROWS_PER_LOCK_MAX: usize = 256;
+/// The maximum number of events that one query looks up. A query starts again if a leaf is missing, so it would
+/// never finish if its leaves did not fit in the cache together.
+const EVENTS_PER_QUERY_MAX: u64 = 256;
+
+/// The revisions that one query of a longer read covers.
+#[derive(Debug, PartialEq, Eq)]
+struct QueryPart {
+    first: u64,
+    count: u64,
+}
+
+/// Splits a read of a stream with `stream_count` revisions into queries.
+fn query_parts(
+    stream_count: u64,
+    revision: u64,
+    max: u64,
+    backwards: bool,
+) -> impl Iterator<Item = QueryPart> {
+    let available = if backwards && revision < stream_count {
+        revision + 1
+    } else {
+        stream_count.saturating_sub(revision)
+    };
+    let total = max.min(available);
+    (0..total).step_by(EVENTS_PER_QUERY_MAX as usize).map(move |done| QueryPart {
+        first: if backwards { revision - done } else { revision + done },
+        count: EVENTS_PER_QUERY_MAX.min(total - done),
+    })
+}
 
 /// An event with its content.
 pub(super) struct LoadedEvent<'a> {
@@ -95,6 +124,23 @@ impl EventStoreState {
         max: u64,
         backwards: bool,
     ) -> Result<Vec<StoredEvent>, EventStoreError> {
+        if max <= EVENTS_PER_QUERY_MAX {
+            return self.read_events_at_once(row, revision, max, backwards).await;
+        }
+        let mut events = Vec::new();
+        for part in query_parts(row.count, revision, max, backwards) {
+            events.extend(self.read_events_at_once(row, part.first, part.count, backwards).await?);
+        }
+        Ok(events)
+    }
+
+    async fn read_events_at_once(
+        &self,
+        row: &StreamRow,
+        revision: u64,
+        max: u64,
+        backwards: bool,
+    ) -> Result<Vec<StoredEvent>, EventStoreError> {
         let read = |tables: &Tables| streams::read_stream(tables, row, revision, max, backwards);
         let attempt = read(&self.handle.store().read());
         if let Ok(events) = attempt {
@@ -119,5 +165,21 @@ impl EventStoreState {
     async fn load_event<'a>(&self, stored: &'a StoredEvent) -> Result<LoadedEvent<'a>, EventStoreError> {
         let (stream, content) = self.content(stored).await?;
         Ok(LoadedEvent { stored, stream, content })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_reads_are_split_and_stay_within_the_stream() {
+        let parts = |revision, max, backwards| -> Vec<[u64; 2]> {
+            query_parts(1000, revision, max, backwards).map(|part| [part.first, part.count]).collect()
+        };
+        assert_eq!(parts(10, 300, false), [[10, 256], [266, 44]]);
+        assert_eq!(parts(700, u64::MAX, false), [[700, 256], [956, 44]]);
+        assert_eq!(parts(299, 4096, true), [[299, 256], [43, 44]]);
+        assert!(parts(1000, 4096, true).is_empty() && parts(u64::MAX, 4096, false).is_empty());
     }
 }
