@@ -20,7 +20,7 @@ use super::record::{
     EventContent, ProposedEvent, is_server_generated, linked_stream, virtual_streams_if_new,
 };
 use super::write_result::{CommittedWrite, WriteError};
-use super::{CallContext, EventStoreState, RequestMessages};
+use super::{CallContext, EventStoreState, RequestMessages, shapes};
 
 /// The maximum number of attempts to append to a soft-deleted stream that other clients are changing
 /// concurrently.
@@ -282,7 +282,7 @@ impl CallContext {
         let mut target = None;
         let mut batch = AppendBatch::default();
         while let Some(message) = messages.next().await? {
-            match (grpc::decode::<AppendReq>(message)?.content, &target) {
+            match (grpc::decode_nested::<AppendReq>(message, &shapes::APPEND)?.content, &target) {
                 (Some(append_req::Content::Options(options)), None) => {
                     let expected = match options.expected_stream_revision {
                         Some(ExpectedStreamRevision::Revision(revision)) => ExpectedState::Revision(revision),

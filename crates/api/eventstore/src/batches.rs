@@ -21,7 +21,7 @@ use super::appending::{AppendBatch, AppendOutcome, stream_name_of};
 use super::error::EventStoreError;
 use super::metadata::metadata_target;
 use super::record::{ProposedEvent, event_id};
-use super::{CallContext, RequestMessages};
+use super::{CallContext, RequestMessages, shapes};
 
 /// The maximum number of partially received appends per call.
 const PENDING_APPENDS_MAX: usize = 64;
@@ -83,7 +83,8 @@ impl CallContext {
         let reading = async move {
             let mut open = HashMap::new();
             while let Some(message) = messages.next().await? {
-                if let Some(append) = self.accept_message(grpc::decode(message)?, &mut open).await? {
+                let request = grpc::decode_nested(message, &shapes::BATCH_APPEND)?;
+                if let Some(append) = self.accept_message(request, &mut open).await? {
                     drop(complete.send(append).await);
                 }
                 outgoing.wait_until_below(QUEUED_BYTES_MAX).await;

@@ -43,6 +43,7 @@ pub mod server;
 mod sessions;
 #[cfg(feature = "settings")]
 pub mod settings;
+mod shapes;
 mod subscribing;
 mod subscriptions;
 mod tcp;

@@ -34,7 +34,7 @@ use super::appending::{
 use super::error::EventStoreError;
 use super::record::{ProposedEvent, id_text};
 use super::write_result::{CommittedWrite, WriteError};
-use super::{CallContext, EventStoreState, RequestMessages, read_unary};
+use super::{CallContext, EventStoreState, MESSAGE_TIMEOUT, RequestMessages, shapes};
 
 pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/";
 
@@ -232,7 +232,10 @@ impl CallContext {
     ) -> Result<Bytes, EventStoreError> {
         match method {
             "AppendSession" => self.append_session(messages).await,
-            "AppendRecords" => self.append_records(read_unary(messages).await?).await,
+            "AppendRecords" => {
+                let message = messages.single_message_within(MESSAGE_TIMEOUT).await?;
+                self.append_records(grpc::decode_nested(message, &shapes::APPEND_RECORDS)?).await
+            }
             _ => Err(super::error::UNIMPLEMENTED.into()),
         }
     }
@@ -241,7 +244,8 @@ impl CallContext {
         let (mut session, mut names) = (AppendSession::default(), Vec::<String>::new());
         let mut seen = HashSet::new();
         while let Some(message) = messages.next().await? {
-            let AppendRequest { stream, records, expected_revision } = grpc::decode(message)?;
+            let AppendRequest { stream, records, expected_revision } =
+                grpc::decode_nested(message, &shapes::SESSION_APPEND)?;
             if !seen.insert(stream.to_ascii_lowercase()) {
                 let details = StreamAlreadyInAppendSessionErrorDetails { stream: stream.clone() };
                 let message = format!("Stream '{stream}' is already in this append session.");

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body::Body as HttpBody;
 use http_body_util::BodyExt;
 use prost::Message;
-use prost::encoding::{DecodeContext, decode_key, skip_field};
+use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 
 use super::{Code, Status};
 use crate::listener::BodyReservation;
@@ -16,6 +16,20 @@ pub const PREFIX_BYTES: usize = 5;
 /// The maximum number of fields in a message, counting each element of a repeated field. Two encoded bytes
 /// can take hundreds of bytes once decoded.
 pub const FIELDS_MAX: usize = 1 << 17;
+/// The maximum number of fields at all levels of a message that is decoded with [`decode_nested`].
+const NESTED_FIELDS_MAX: usize = 1 << 20;
+/// The depth beyond which fields are not counted. The decoder rejects a message before it reaches this depth.
+const DEPTH_MAX: usize = 128;
+
+/// The fields of a message type that contain lists or maps, directly or further down. Without it, a nested
+/// message cannot be told from a payload.
+pub struct MessageShape(pub &'static [NestedField]);
+
+/// A field that holds a message or a map entry.
+pub struct NestedField {
+    pub tag: u32,
+    pub shape: &'static MessageShape,
+}
 
 /// Encodes a message with its prefix.
 #[must_use]
@@ -41,6 +55,39 @@ pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     }
     M::decode(bytes)
         .map_err(|error| Status::with(Code::Internal, format!("grpc: error unmarshalling request: {error}")))
+}
+
+/// Decodes a message that may be very large, and limits the elements of its nested lists and maps too.
+pub fn decode_nested<M: Message + Default>(bytes: Bytes, shape: &MessageShape) -> Result<M, Status> {
+    let mut remaining = NESTED_FIELDS_MAX;
+    // A field takes at least two bytes.
+    if bytes.len() > 2 * NESTED_FIELDS_MAX {
+        count_fields(&bytes, shape, DEPTH_MAX, &mut remaining);
+    }
+    if remaining == 0 {
+        let text = format!("grpc: the message has {NESTED_FIELDS_MAX} or more nested fields");
+        return Err(Status::with(Code::ResourceExhausted, text));
+    }
+    decode(bytes)
+}
+
+/// Subtracts the fields of a message from `remaining`. Returns `None` if it stopped early: at zero, or where the
+/// decoder will report an error.
+fn count_fields(mut message: &[u8], shape: &MessageShape, depth: usize, remaining: &mut usize) -> Option<()> {
+    while !message.is_empty() {
+        *remaining = remaining.checked_sub(1)?;
+        let (tag, wire_type) = decode_key(&mut message).ok()?;
+        let Some(nested) = shape.0.iter().find(|nested| nested.tag == tag) else {
+            skip_field(wire_type, tag, &mut message, DecodeContext::default()).ok()?;
+            continue;
+        };
+        // The wire type is ignored, because the decoder may ignore that of a map entry too.
+        let len = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
+        let (inner, rest) = message.split_at_checked(len)?;
+        count_fields(inner, nested.shape, depth.checked_sub(1)?, remaining)?;
+        message = rest;
+    }
+    Some(())
 }
 
 /// Returns whether a message exceeds [`FIELDS_MAX`]. A malformed message returns `false`, so that the decoder

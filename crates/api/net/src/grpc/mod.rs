@@ -13,7 +13,10 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
 
-pub use self::messages::{FIELDS_MAX, MessageReader, PREFIX_BYTES, decode, framed, put_prefix};
+pub use self::messages::{
+    FIELDS_MAX, MessageReader, MessageShape, NestedField, PREFIX_BYTES, decode, decode_nested, framed,
+    put_prefix,
+};
 pub use self::metadata::{check_encoding, timeout};
 pub use self::status::{Code, Status, status_of, trailers, trailers_ok};
 pub use crate::listener::is_grpc;
