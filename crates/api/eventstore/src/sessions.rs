@@ -179,6 +179,16 @@ fn to_v2_size_error(error: EventStoreError, stream: &str) -> EventStoreError {
     }
 }
 
+/// Returns the last revision of each stream, in the order of the streams' first writes.
+fn last_revisions(names: &[String], revisions: &[Option<u64>]) -> Vec<StreamRevision> {
+    let mut last = BTreeMap::new();
+    last.extend(names.iter().zip(revisions));
+    let report = |stream: &String| {
+        Some(StreamRevision { revision: number_of_revision(*last.remove(stream)?), stream: stream.clone() })
+    };
+    names.iter().filter_map(report).collect()
+}
+
 /// The writes collected for a multi-stream append.
 #[derive(Default)]
 struct AppendSession {
@@ -306,17 +316,8 @@ impl CallContext {
             session.add(self, &stream, ExpectedState::Any, records)?;
         }
         let CommittedWrite { position, revisions } = self.append_checked(session.writes, &checks).await?;
-        // Report only the last revision of each stream.
-        let mut last_revisions: Vec<StreamRevision> = Vec::new();
-        for (stream, revision) in names.into_iter().zip(revisions) {
-            let revision = number_of_revision(revision);
-            match last_revisions.iter_mut().find(|last| last.stream == stream) {
-                Some(last) => last.revision = revision,
-                None => last_revisions.push(StreamRevision { stream, revision }),
-            }
-        }
         Ok(grpc::framed(&AppendRecordsResponse {
-            revisions: last_revisions,
+            revisions: last_revisions(&names, &revisions),
             position: position.cast_signed(),
         }))
     }
@@ -473,6 +474,13 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
+
+    #[test]
+    fn each_stream_is_reported_once_with_its_last_revision() {
+        let reported = last_revisions(&["b", "a", "b"].map(str::to_owned), &[Some(0), Some(7), Some(1)]);
+        let reported: Vec<_> = reported.iter().map(|last| (last.stream.as_str(), last.revision)).collect();
+        assert_eq!(reported, [("b", 1), ("a", 7)]);
+    }
 
     #[test]
     fn properties_become_json_metadata() {
