@@ -35,7 +35,7 @@ use super::appending::{AppendBatch, AppendOutcome, check_name, expected_from_num
 use super::error::{EventStoreError, UNAUTHENTICATED};
 use super::record::{ProposedEvent, id_to_wire};
 use super::{CallContext, EventStoreState};
-use packages::{CorrelationId, Package, decode_package, package, swap_event_id_byte_order};
+use packages::{CorrelationId, Package, decode_packages, package, swap_event_id_byte_order};
 use subscriptions::TcpSubscription;
 
 /// The maximum number of requests in progress per connection, including subscriptions.
@@ -201,17 +201,17 @@ impl TcpSession {
             let (mut heartbeat, mut last_received) =
                 (tokio::time::interval(HEARTBEAT_INTERVAL), tokio::time::Instant::now());
             loop {
+                for package in decode_packages(&mut buffer, bytes_max, IN_FLIGHT_REQUESTS_MAX - jobs.len())? {
+                    let bytes = package.body.len();
+                    in_flight_bytes += bytes;
+                    jobs.push(self.handle_package(package).map(move |()| bytes));
+                }
                 tokio::select! {
                     read = reader.read_buf(&mut buffer), if jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max => {
                         if read? == 0 {
                             return Ok(());
                         }
                         last_received = tokio::time::Instant::now();
-                        while let Some(package) = decode_package(&mut buffer, bytes_max)? {
-                            let bytes = package.body.len();
-                            in_flight_bytes += bytes;
-                            jobs.push(self.handle_package(package).map(move |()| bytes));
-                        }
                         reservation.grow_to(in_flight_bytes + buffer.len()).await?;
                     }
                     Some(bytes) = jobs.next(), if !jobs.is_empty() => {

@@ -29,8 +29,18 @@ pub enum PackageError {
     Truncated,
 }
 
+/// Removes and returns up to `count_max` complete packages. One read can bring in hundreds of thousands, and
+/// each takes far more memory while it is handled than in the buffer.
+pub fn decode_packages(
+    buffer: &mut BytesMut,
+    bytes_max: usize,
+    count_max: usize,
+) -> Result<Vec<Package>, PackageError> {
+    std::iter::from_fn(|| decode_package(buffer, bytes_max).transpose()).take(count_max).collect()
+}
+
 /// Removes and returns the first package in `buffer`, or `None` if it is still incomplete.
-pub fn decode_package(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Package>, PackageError> {
+fn decode_package(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Package>, PackageError> {
     let Some(length) = buffer.first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     if length > bytes_max {
@@ -112,6 +122,13 @@ mod tests {
         assert_eq!(decode(&[1, 0, 0, 0, 3]), Err(PackageError::Truncated));
         let truncated = [&[19, 0, 0, 0, 0xB0, 1][..], &[8; 16], &[9]].concat();
         assert_eq!(decode(&truncated), Err(PackageError::Truncated));
+    }
+
+    #[test]
+    fn packages_beyond_the_limit_stay_in_the_buffer() {
+        let mut buffer = BytesMut::from(&package(0x03, &[7; 16], &()).repeat(5)[..]);
+        let counts = [0, 3, 3, 3].map(|max| decode_packages(&mut buffer, 100, max).map(|all| all.len()));
+        assert_eq!(counts, [0, 3, 2, 0].map(Ok));
     }
 
     #[test]
