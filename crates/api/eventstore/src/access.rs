@@ -159,7 +159,7 @@ impl Acl {
     /// Parses the ACL under each of the keys in `names`. An ACL that is present but malformed admits only
     /// administrators.
     fn read<const N: usize>(data: &[u8], names: [&str; N]) -> [Self; N] {
-        let fields = json::fields(data);
+        let fields = json::selected_fields(data, &names);
         names.map(|name| match &fields {
             Some(fields) => fields.get(name).map(|json| Self::from_field(json.get())).unwrap_or_default(),
             None if data.windows(name.len()).any(|part| part == name.as_bytes()) => Self::deny_all(),
@@ -175,7 +175,10 @@ impl Acl {
         if json == "null" {
             return Self::default();
         }
-        let Some(permissions) = json::fields(json.as_bytes()) else { return Self::deny_all() };
+        let keys = StreamPermission::ALL.map(|(_, key)| key);
+        let Some(permissions) = json::selected_fields(json.as_bytes(), &keys) else {
+            return Self::deny_all();
+        };
         Self(StreamPermission::ALL.map(|(_, key)| {
             let names = permissions.get(key)?.get();
             let single = serde_json::from_str(names).map(|name| Some(vec![name]));

@@ -22,7 +22,8 @@ pub(super) fn metadata_target(name: &str) -> Option<&str> {
 
 /// Extracts the limits from a metadata event. Invalid values impose no limit.
 pub(super) fn limits(content: &EventContent) -> StreamLimits {
-    let fields = json::fields(&content.data).unwrap_or_default();
+    let names = [TRUNCATE_BEFORE, "$maxCount", "$maxAge"];
+    let fields = json::selected_fields(&content.data, &names).unwrap_or_default();
     let number = |name: &str| fields.get(name).and_then(|number| number.get().parse().ok()).unwrap_or(0);
     StreamLimits {
         truncate_before: number(TRUNCATE_BEFORE).min(DELETED),

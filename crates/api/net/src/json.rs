@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::de::DeserializeOwned;
+use serde::Deserializer as _;
+use serde::de::{DeserializeOwned, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// The approximate memory of a [`serde_json::Value`] object with one field. The next constant is the memory
@@ -78,13 +79,45 @@ pub fn has_more_values_than(text: &[u8], values_max: usize) -> bool {
 /// Returns the fields of an object as raw JSON, so that a value that cannot be parsed does not hide the other
 /// fields. Returns `None` if `text` is not an object.
 pub fn fields(text: &[u8]) -> Option<BTreeMap<String, &RawValue>> {
-    // .NET programs prefix their output with a byte order mark.
-    serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)).ok()
+    serde_json::from_slice(without_byte_order_mark(text)).ok()
+}
+
+/// .NET programs prefix their output with a byte order mark.
+fn without_byte_order_mark(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+}
+
+/// Like [`fields`], but returns only the fields in `names`. The other ones, of which a client may send millions,
+/// are not stored.
+pub fn selected_fields<'a>(text: &'a [u8], names: &[&str]) -> Option<BTreeMap<String, &'a RawValue>> {
+    let mut deserializer = serde_json::Deserializer::from_slice(without_byte_order_mark(text));
+    let selected = deserializer.deserialize_map(FieldSelector(names)).ok()?;
+    deserializer.end().ok().map(|()| selected)
+}
+
+struct FieldSelector<'a>(&'a [&'a str]);
+
+impl<'de> Visitor<'de> for FieldSelector<'_> {
+    type Value = BTreeMap<String, &'de RawValue>;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
+        let mut selected = BTreeMap::new();
+        while let Some((name, value)) = object.next_entry::<String, &RawValue>()? {
+            if self.0.contains(&name.as_str()) {
+                selected.insert(name, value);
+            }
+        }
+        Ok(selected)
+    }
 }
 
 /// Returns one field of an object, or `None` if it is missing or has another type.
 pub fn field<T: DeserializeOwned>(text: &[u8], name: &str) -> Option<T> {
-    serde_json::from_str(fields(text)?.get(name)?.get()).ok()
+    serde_json::from_str(selected_fields(text, &[name])?.get(name)?.get()).ok()
 }
 
 /// Deserializes an object with case-insensitive field names. `T` must declare its fields in lower case.
@@ -119,6 +152,15 @@ mod tests {
         for unparsable in [r#""\ud83d""#, "1e999", &deep] {
             let text = format!("\u{feff}{{\"odd\": {unparsable}, \"n\": 7}}");
             assert_eq!(field(text.as_bytes(), "n"), Some(7), "{unparsable}");
+        }
+    }
+
+    #[test]
+    fn only_selected_fields_are_returned_and_the_last_duplicate_wins() {
+        let selected = selected_fields(br#"{"a": 1, "b": 2, "\u0061": 3}"#, &["a", "c"]).expect("an object");
+        assert_eq!((selected.len(), selected["a"].get()), (1, "3"));
+        for malformed in ["[]", r#"{"a": 1} x"#, r#"{"a": 1, "b": }"#] {
+            assert!(selected_fields(malformed.as_bytes(), &["a"]).is_none(), "{malformed}");
         }
     }
 
