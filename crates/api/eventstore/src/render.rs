@@ -14,6 +14,8 @@ use super::record::{EventContent, LINK, id_to_wire};
 use super::{CallContext, EventStoreState};
 
 pub(super) const NANOS_PER_TICK: u64 = 100;
+/// Before it loads an event above this size, a request always yields to the thread's other requests.
+const YIELD_BYTES: usize = 64 << 10;
 
 /// The client's options for how events are returned.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +73,12 @@ impl EventStoreState {
         &self,
         stored: &StoredEvent,
     ) -> Result<(Bytes, EventContent), EventStoreError> {
+        // Loading from memory never waits, and one request may go through gigabytes of events.
+        if stored.content_bytes() > YIELD_BYTES {
+            tokio::task::yield_now().await;
+        } else {
+            tokio::task::consume_budget().await;
+        }
         let reservation = self.responses.reserve(stored.content_bytes())?;
         let mut body = self.handle.load(stored.body).await?;
         if !stored.chunks.is_empty() {
