@@ -91,6 +91,15 @@ impl DiskRecord {
         self.read_with(&|buf, offset| file.try_read_at(buf, offset))
     }
 
+    fn prefetch(&self) {
+        let len = self.at.len.saturating_add((RECORD_HEADER_BYTES + KEY_BYTES_GUESS) as u32);
+        // A length of zero would mean the rest of the file.
+        let len = len.min(self.end.saturating_sub(self.at.offset)).max(1);
+        if let Ok(file) = self.file.reader() {
+            file.prefetch(self.at.offset, len);
+        }
+    }
+
     fn prefetch_neighbors(&self) {
         let start = self.at.offset - self.at.offset % READ_AROUND_BYTES;
         // Prefetch only durable data, because a checkpoint may be writing beyond it.
@@ -186,6 +195,17 @@ impl Store {
             Some(BodySource::OnDisk(record)) => record.read().map(|record| record.body()),
             Some(BodySource::Lost) => Err(lost_location_error(at)),
             Some(BodySource::SegmentDeleted) => Err(BodyError::SegmentDeleted { segment: at.segment }),
+        }
+    }
+
+    /// Starts to read these records from disk concurrently and returns, so that loading them one after another
+    /// does not wait for the disk each time.
+    pub fn prefetch(&self, locations: &[BodyLocation]) {
+        for &at in locations {
+            let source = self.read().find_body(at);
+            if let BodySource::OnDisk(record) = source {
+                record.prefetch();
+            }
         }
     }
 

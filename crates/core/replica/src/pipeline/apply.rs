@@ -639,6 +639,9 @@ impl ApplyStage {
     /// Loads the bodies that the running command requested. Corrupt ones are first repaired from a peer. The
     /// command then requests them again, because a repair changes their location.
     fn load_bodies(&mut self, needed: &[BodyLocation], out: &mut Vec<StageOutput>) -> Result<(), String> {
+        if needed.len() > 1 {
+            self.store.prefetch(needed);
+        }
         let mut corrupt = BTreeSet::new();
         for &at in needed {
             let running = self.running.as_mut().expect("a command is running");
