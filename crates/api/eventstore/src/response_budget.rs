@@ -1,8 +1,8 @@
 //! The memory budget for responses, which all clients of gRPC, AtomPub and TCP share.
 //!
 //! Three things count against it: an event from before it is loaded until it is dropped, a page of events while
-//! it is assembled, and an encoded message until the connection has sent it. Amounts of up to 64 KiB are not
-//! counted; backpressure limits those.
+//! it is assembled, and an encoded message until the connection has sent it. Events and pages of up to 64 KiB
+//! are not counted, and neither are 8 KiB of a call's messages.
 //!
 //! Invariant: a write is never rejected because of its response, since it has already taken effect by then.
 
@@ -18,6 +18,8 @@ const BYTES_MIN: usize = 256 << 20;
 /// The budget is at least this multiple of the largest event, so that any event can be read. It is in memory
 /// as loaded, in a page and encoded, and JSON escapes make it up to six times as long.
 const BYTES_PER_EVENT_BYTE: usize = 10;
+/// The size up to which a single response is not counted.
+const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 
 impl From<BudgetExceeded> for EventStoreError {
     fn from(error: BudgetExceeded) -> Self {
@@ -47,7 +49,8 @@ impl ResponseBudget {
 
     /// Returns an encoded message that counts against the budget until it is dropped.
     pub fn count(&self, message: Bytes) -> Result<Bytes, EventStoreError> {
-        Ok(self.reserve(message.len())?.attach_to(message))
+        let bytes = message.len();
+        Ok(self.0.count_response(message, if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 })?)
     }
 
     /// Applies [`Self::count`] to a response whose body is a single buffer.

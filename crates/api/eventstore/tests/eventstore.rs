@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate::eventstore::{self, InitialAccounts, Settings};
 use quorate_interop::wait_until;
@@ -153,7 +153,12 @@ async fn stalled_readers_cannot_exceed_the_response_budget() {
         assert!(stalled.len() < 30, "the node holds any number of responses");
     }
     assert_eq!(send(addr, "GET /streams/small/0", "", "").0, 200, "small reads continue");
+    // The stalled readers neither read nor disconnect, so the node must close their connections.
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while start_reading(addr).0 != "200" {
+        assert!(Instant::now() < deadline, "large reads do not resume");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
     drop(stalled);
-    wait_until("the budget to be released", || start_reading(addr).0 == "200").expect("large reads resume");
     node.shutdown().await;
 }

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use quorate_member::{MemberHandle, RemoteAddress};
 use quorate_models::RegisteredModel;
 use quorate_replica::{AppliedResult, RequestError};
+use tokio::sync::Notify;
 
 pub(crate) use pool::{FairPool, Permit};
 
@@ -73,12 +74,19 @@ pub(crate) struct ClientConnection {
     pub address: ClientId,
     /// The number of password checks on this connection that have failed or are not finished.
     pub unproven_logins: AtomicU32,
+    /// Notified to make the listener close the connection.
+    pub close: Notify,
     proposals: FairPool,
 }
 
 impl ClientConnection {
     pub fn new(peer: RemoteAddress, proposals: FairPool) -> Arc<Self> {
-        Arc::new(Self { address: ClientId::of_peer(peer), unproven_logins: AtomicU32::new(0), proposals })
+        Arc::new(Self {
+            address: ClientId::of_peer(peer),
+            unproven_logins: AtomicU32::new(0),
+            close: Notify::new(),
+            proposals,
+        })
     }
 
     /// Runs `future` as a request of this connection that has not been authenticated yet.

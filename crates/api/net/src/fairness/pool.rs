@@ -177,6 +177,11 @@ impl FairPool {
         state.capacity.saturating_sub(state.used)
     }
 
+    /// Returns the units that `client` holds.
+    pub fn held_by(&self, client: ClientId) -> usize {
+        self.lock().held_by(client)
+    }
+
     /// Returns a permit without units, to which others can be added.
     pub fn empty_permit(&self, client: ClientId) -> Permit {
         Permit { pool: self.clone(), client, units: 0 }

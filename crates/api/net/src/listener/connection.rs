@@ -28,6 +28,8 @@ use crate::fairness::ClientConnection;
 /// time.
 const PLAIN_TEXT_READS_MAX: usize = 64;
 const PLAIN_TEXT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The reason that is logged when a [`MemoryBudget`](super::MemoryBudget) has a connection closed.
+const STALLED: &str = "did not read its responses while their memory was needed";
 
 /// The error that ended a connection, used only for logging.
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -83,11 +85,16 @@ impl ConnectionHandler {
         let Some(protocol) = slot.get() else { return };
         let stopping = ShutdownSignal::new(self.stopping.clone());
         let client = ClientConnection::new(peer, self.config.proposals.clone());
-        let Some(tls) = self.port.as_ref().and_then(|port| port.tls.clone()) else {
-            return client.scope(protocol.serve(Box::new(stream), stopping)).await;
+        let serving = match self.port.as_ref().and_then(|port| port.tls.clone()) {
+            None => protocol.serve(Box::new(stream), stopping),
+            Some(tls) => {
+                let Some(stream) = self.tls_handshake(&tls, stream, peer).await else { return };
+                protocol.serve(Box::new(stream), stopping)
+            }
         };
-        if let Some(stream) = self.tls_handshake(&tls, stream, peer).await {
-            client.scope(protocol.serve(Box::new(stream), stopping)).await;
+        tokio::select! {
+            () = client.scope(serving) => {}
+            () = client.close.notified() => self.log_closed(peer, STALLED),
         }
     }
 
@@ -165,12 +172,17 @@ impl ConnectionHandler {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
+        let service = self.service(peer, names);
+        let client = Arc::clone(&service.client);
         let result = match protocol {
-            DetectedProtocol::Http2 => {
-                let service = self.service(peer, names);
-                http2::serve(stream, service, self.stopping).await.map_err(BoxError::from)
-            }
-            DetectedProtocol::Http1 => self.serve_http1(stream, peer, names).await,
+            DetectedProtocol::Http2 => tokio::select! {
+                result = http2::serve(stream, service, self.stopping.clone()) => result.map_err(BoxError::from),
+                () = client.close.notified() => return self.log_closed(peer, STALLED),
+            },
+            DetectedProtocol::Http1 => tokio::select! {
+                result = self.serve_http1(stream, service) => result,
+                () = client.close.notified() => return self.log_closed(peer, STALLED),
+            },
             DetectedProtocol::Tls | DetectedProtocol::Unknown => {
                 self.log_closed(peer, "uses neither HTTP/1 nor HTTP/2");
                 Ok(())
@@ -208,12 +220,7 @@ impl ConnectionHandler {
         RequestRouter { apis, config, port: self.port.clone(), names, client }
     }
 
-    async fn serve_http1<S>(
-        self,
-        stream: S,
-        peer: RemoteAddress,
-        names: Option<ClientCertNames>,
-    ) -> Result<(), BoxError>
+    async fn serve_http1<S>(&self, stream: S, service: RequestRouter) -> Result<(), BoxError>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -227,13 +234,12 @@ impl ConnectionHandler {
             // Use title case as Go servers do, because users' scripts search for headers in that form.
             .title_case_headers(true)
             .max_buf_size(config.header_bytes_max.max(BUFFER_BYTES_MIN));
-        let service = self.service(peer, names);
         let service = service_fn(move |request: Request<Incoming>| {
             let response_future = service.call(request.map(RequestBody::Http1));
             async move { Ok::<_, Infallible>(response_future.await) }
         });
         let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
-        let mut stopping = self.stopping;
+        let mut stopping = self.stopping.clone();
         tokio::pin!(connection);
         tokio::select! {
             result = connection.as_mut() => return result.map_err(BoxError::from),
