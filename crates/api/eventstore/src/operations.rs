@@ -24,8 +24,8 @@ use super::access::{ADMINS, OPERATORS, Requirement};
 use super::error::{EventStoreError, STOPPED, UNIMPLEMENTED};
 use super::http::{json_page, segments_after_first};
 use super::nodes::NodeInfo;
-use super::reading::QUEUED_BYTES_MAX;
 use super::record::id_text;
+use super::response_budget::QUEUED_BYTES_MAX;
 use super::{CallContext, EventStoreState, RequestMessages, read_unary};
 
 pub(super) const SERVICE: &str = "/event_store.client.operations.Operations/";

@@ -26,8 +26,6 @@ use super::{CallContext, RequestMessages, read_unary};
 pub(super) const PAGE_EVENTS: usize = 128;
 /// The name of the stream of all events.
 pub(super) const ALL: &str = "$all";
-/// Reading pauses while more than this many bytes are queued for the client.
-pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
 
 /// The position at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,18 +131,6 @@ pub(super) fn read_response(content: read_resp::Content) -> bytes::Bytes {
     grpc::framed(&ReadResp { content: Some(content) })
 }
 
-/// Returns whether the current page must end. Waiting for a slow client while holding a pin would prevent
-/// space from being reclaimed.
-pub(super) fn is_full(outgoing: &BodySender) -> bool {
-    outgoing.queued_bytes() > 2 * QUEUED_BYTES_MAX
-}
-
-/// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
-pub(super) async fn apply_backpressure(outgoing: &BodySender) {
-    outgoing.wait_until_below(QUEUED_BYTES_MAX).await;
-    tokio::task::consume_budget().await;
-}
-
 impl CallContext {
     pub(super) async fn read(
         self,
@@ -168,8 +154,13 @@ impl CallContext {
         if let Err(error) = checks.await {
             return error.response();
         }
+        let admission = match self.responses.admit_call() {
+            Ok(admission) => admission,
+            Err(error) => return error.response(),
+        };
         let (outgoing, body) = body_channel();
         let mut sending = Box::pin(async move {
+            let _admission = admission;
             let responding = async {
                 match read.count {
                     Some(count) => self.send_events(&read, count, &outgoing).await,
@@ -241,7 +232,7 @@ impl CallContext {
                 if read.backwards { revision - visible.start + 1 } else { visible.end - revision };
             let page = remaining.min(PAGE_EVENTS as u64).min(available);
             next = if read.backwards { revision.checked_sub(page) } else { Some(revision + page) };
-            apply_backpressure(outgoing).await;
+            self.responses.apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
             let mut stored = self.read_events(&row, revision, page, read.backwards).await?;
             stored.retain(|stored| !is_too_old(&row, stored.row.created));
@@ -249,9 +240,9 @@ impl CallContext {
             while let Some(loaded) = events.next().await {
                 let LoadedEvent { stored, stream, content } = loaded?;
                 let event = self.render_content(stored, stream, content, virtual_stream, read.format).await?;
-                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
+                self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
                 (remaining, sent) = (remaining - 1, sent + 1);
-                if is_full(outgoing) {
+                if self.responses.is_full(outgoing) {
                     next = if read.backwards {
                         stored.revision.checked_sub(1)
                     } else {
@@ -307,7 +298,7 @@ impl CallContext {
         };
         let mut remaining = count;
         while remaining > 0 {
-            apply_backpressure(outgoing).await;
+            self.responses.apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
             let page = self.page_of_all(next, PAGE_EVENTS, read.backwards).await?;
             if page.events.is_empty() {
@@ -320,9 +311,9 @@ impl CallContext {
                     continue;
                 }
                 let event = self.render_content(&stored, stream_name, content, None, read.format).await?;
-                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
+                self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
                 remaining -= 1;
-                if remaining == 0 || is_full(outgoing) {
+                if remaining == 0 || self.responses.is_full(outgoing) {
                     next = stored.position + u64::from(!read.backwards);
                     break;
                 }

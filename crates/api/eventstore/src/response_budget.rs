@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use http::Response;
 use quorate_net::grpc::{Code, Status};
-use quorate_net::listener::{Body, BudgetExceeded, MemoryBudget, MemoryReservation};
+use quorate_net::listener::{Body, BodySender, BudgetExceeded, MemoryBudget, MemoryReservation};
 
 use super::error::EventStoreError;
 
@@ -18,8 +18,12 @@ const BYTES_MIN: usize = 256 << 20;
 /// The budget is at least this multiple of the largest event, so that any event can be read. It is in memory
 /// as loaded, in a page and encoded, and JSON escapes make it up to six times as long.
 const BYTES_PER_EVENT_BYTE: usize = 10;
-/// The size up to which a single response is not counted.
+/// The size up to which a single response is not counted. Streamed responses are counted in units of this size.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// Reading pauses while more than this many bytes are queued for the client.
+pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
+/// The maximum number of reads and catch-up subscriptions in progress. Clients that have few may exceed it.
+const STREAMING_CALLS_MAX: usize = 32_768;
 
 impl From<BudgetExceeded> for EventStoreError {
     fn from(error: BudgetExceeded) -> Self {
@@ -29,7 +33,11 @@ impl From<BudgetExceeded> for EventStoreError {
 }
 
 /// The memory budget for responses.
-pub(super) struct ResponseBudget(MemoryBudget);
+pub(super) struct ResponseBudget {
+    memory: MemoryBudget,
+    /// One unit for each streaming call, which bounds the memory that calls hold without being counted.
+    calls: MemoryBudget,
+}
 
 /// The memory of a page of events that is being assembled.
 pub(super) struct PageMemory<'a> {
@@ -40,17 +48,60 @@ pub(super) struct PageMemory<'a> {
 
 impl ResponseBudget {
     pub fn new(event_bytes_max: usize) -> Self {
-        Self(MemoryBudget::new(BYTES_MIN.max(event_bytes_max.saturating_mul(BYTES_PER_EVENT_BYTE))))
+        Self::with_bytes_max(BYTES_MIN.max(event_bytes_max.saturating_mul(BYTES_PER_EVENT_BYTE)))
+    }
+
+    fn with_bytes_max(bytes_max: usize) -> Self {
+        Self { memory: MemoryBudget::new(bytes_max), calls: MemoryBudget::new(STREAMING_CALLS_MAX) }
+    }
+
+    /// Counts a streaming call for as long as the returned value lives.
+    pub fn admit_call(&self) -> Result<MemoryReservation, EventStoreError> {
+        self.calls.reserve_exactly(1).map_err(|_| {
+            let message = format!(
+                "Server Is Too Busy: this node serves {STREAMING_CALLS_MAX} reads and subscriptions; end some \
+                 of them, or use another node"
+            );
+            Status::with(Code::Unavailable, message).into()
+        })
+    }
+
+    /// Queues a message of a streaming call. The message that completes a unit is charged for all of it, so that
+    /// small messages are counted without a reservation for each.
+    pub fn push(&self, outgoing: &BodySender, message: Bytes) -> Result<(), EventStoreError> {
+        let uncounted = (outgoing.pushed_bytes() % UNCOUNTED_BYTES_MAX as u64) as usize;
+        let units = (uncounted + message.len()) / UNCOUNTED_BYTES_MAX;
+        outgoing.push(self.memory.count_response(message, units * UNCOUNTED_BYTES_MAX)?);
+        Ok(())
+    }
+
+    /// Returns the number of queued bytes at which a call pauses. Queues are kept short while memory is scarce,
+    /// so that many slow subscribers wait instead of failing.
+    pub fn queued_bytes_max(&self, outgoing: &BodySender) -> usize {
+        let is_scarce = outgoing.queued_bytes() >= UNCOUNTED_BYTES_MAX && self.memory.is_half_used();
+        if is_scarce { UNCOUNTED_BYTES_MAX } else { QUEUED_BYTES_MAX }
+    }
+
+    /// Returns whether the current page must end. Waiting for a slow client while holding a pin would prevent
+    /// space from being reclaimed.
+    pub fn is_full(&self, outgoing: &BodySender) -> bool {
+        outgoing.queued_bytes() > 2 * self.queued_bytes_max(outgoing)
+    }
+
+    /// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
+    pub async fn apply_backpressure(&self, outgoing: &BodySender) {
+        outgoing.wait_until_below(self.queued_bytes_max(outgoing)).await;
+        tokio::task::consume_budget().await;
     }
 
     pub fn reserve(&self, bytes: usize) -> Result<MemoryReservation, EventStoreError> {
-        Ok(self.0.reserve(bytes)?)
+        Ok(self.memory.reserve(bytes)?)
     }
 
     /// Returns an encoded message that counts against the budget until it is dropped.
     pub fn count(&self, message: Bytes) -> Result<Bytes, EventStoreError> {
         let bytes = message.len();
-        Ok(self.0.count_response(message, if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 })?)
+        Ok(self.memory.count_response(message, if bytes > UNCOUNTED_BYTES_MAX { bytes } else { 0 })?)
     }
 
     /// Applies [`Self::count`] to a response whose body is a single buffer.
@@ -85,8 +136,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn small_messages_of_stalled_calls_shorten_the_queues_and_then_exhaust_the_budget() {
+        let budget = ResponseBudget::with_bytes_max(4 << 20);
+        let stall = || {
+            let (outgoing, body) = quorate_net::listener::body_channel();
+            while !budget.is_full(&outgoing) {
+                budget.push(&outgoing, vec![0; 1000].into()).ok()?;
+            }
+            Some((outgoing, body))
+        };
+        let calls: Vec<_> = std::iter::from_fn(stall).take(1000).collect();
+        let queued: Vec<_> = calls.iter().map(|(outgoing, _)| outgoing.queued_bytes()).collect();
+        assert_eq!((queued[0], queued[100]), (525_000, 17_000));
+        assert!(queued.iter().sum::<usize>() < 5 << 20, "{} calls", calls.len());
+        drop(calls);
+        assert!(budget.reserve(4 << 20).is_ok());
+    }
+
+    #[test]
+    fn streaming_calls_are_limited() {
+        let budget = ResponseBudget::new(0);
+        let calls: Vec<_> = (0..=STREAMING_CALLS_MAX).map_while(|_| budget.admit_call().ok()).collect();
+        assert_eq!(calls.len(), STREAMING_CALLS_MAX);
+    }
+
+    #[test]
     fn pages_and_messages_share_the_budget_until_they_are_dropped() {
-        let budget = ResponseBudget(MemoryBudget::new(250_000));
+        let budget = ResponseBudget::with_bytes_max(250_000);
         let response = Response::new(Body::full(vec![0; 100_000].into()));
         let response = budget.count_response(response).expect("the response fits");
         let (mut page, small_event) = (budget.page(), "x".repeat(1000));

@@ -10,10 +10,7 @@ use super::CallContext;
 use super::error::{EventStoreError, STOPPED};
 use super::filter::EventFilter;
 use super::loading::LoadedEvent;
-use super::reading::{
-    PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, apply_backpressure, is_full, is_too_old, now_nanos,
-    read_response,
-};
+use super::reading::{PAGE_EVENTS, ReadRequest, ReadSource, ReadStart, is_too_old, now_nanos, read_response};
 use super::record::id_text;
 
 /// A caught-up subscription is reported as behind once this many events are waiting for it.
@@ -106,7 +103,7 @@ impl CallContext {
         let mut is_caught_up = false;
         let (mut call, requirements) = (self.clone(), read.requirements());
         loop {
-            apply_backpressure(outgoing).await;
+            self.responses.apply_backpressure(outgoing).await;
             // Mark the notification as seen before reading, so that no event is missed in between.
             visible.borrow_and_update();
             call = call.reauthorize(&requirements).await?;
@@ -129,8 +126,8 @@ impl CallContext {
                 let LoadedEvent { stored, stream, content } = loaded?;
                 let virtual_stream = row.is_virtual.then_some(name);
                 let event = call.render_content(stored, stream, content, virtual_stream, read.format).await?;
-                outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
-                if is_full(outgoing) {
+                self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
+                if self.responses.is_full(outgoing) {
                     next = stored.revision + 1;
                     break;
                 }
@@ -161,7 +158,7 @@ impl CallContext {
         let has_checkpoints = filter.checkpoint_every < u64::MAX;
         let (mut call, requirements) = (self.clone(), read.requirements());
         loop {
-            apply_backpressure(outgoing).await;
+            self.responses.apply_backpressure(outgoing).await;
             visible.borrow_and_update();
             call = call.reauthorize(&requirements).await?;
             let waiting = last_position(&self.handle.store().read()).saturating_sub(next);
@@ -176,13 +173,13 @@ impl CallContext {
                 let (stream_name, content) = self.content(&stored).await?;
                 if filter.matches(&stream_name, content.kind()) {
                     let event = call.render_content(&stored, stream_name, content, None, read.format).await?;
-                    outgoing.push(self.responses.count(read_response(read_resp::Content::Event(event)))?);
+                    self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
                 }
                 examined += 1;
                 if has_checkpoints && examined.is_multiple_of(filter.checkpoint_every) {
-                    outgoing.push(checkpoint(stored.position));
+                    self.responses.push(outgoing, checkpoint(stored.position))?;
                 }
-                if is_full(outgoing) {
+                if self.responses.is_full(outgoing) {
                     next = stored.position + 1;
                     break;
                 }

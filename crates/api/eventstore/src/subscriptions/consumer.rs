@@ -24,7 +24,6 @@ use super::dispatch::Dispatcher;
 use super::{name, not_found, rejection_error, status};
 use crate::access::{Requirement, StreamPermission};
 use crate::error::{EventStoreError, STOPPED};
-use crate::reading::{QUEUED_BYTES_MAX, is_full};
 use crate::record::{event_id, is_virtual_stream};
 use crate::render::{EventFormat, event_id_in_stream};
 use crate::{CallContext, MESSAGE_TIMEOUT, RequestMessages};
@@ -211,7 +210,7 @@ impl CallContext {
                     }
                 }
                 changed = visible.changed() => changed.map_err(|_| STOPPED)?,
-                true = outgoing.wait_until_below(QUEUED_BYTES_MAX), if has_more => {}
+                true = outgoing.wait_until_below(self.responses.queued_bytes_max(outgoing)), if has_more => {}
                 _ = tick.tick() => {}
             }
         }
@@ -247,7 +246,7 @@ impl CallContext {
                 consumer.sent.insert(position, retries);
                 continue;
             }
-            has_more |= is_full(outgoing);
+            has_more |= self.responses.is_full(outgoing);
             if has_more {
                 continue;
             }
@@ -255,7 +254,7 @@ impl CallContext {
                 Some((id, event)) => {
                     consumer.positions.insert(id, position);
                     consumer.sent.insert(position, retries);
-                    outgoing.push(self.responses.count(encode_response(read_resp::Content::Event(event)))?);
+                    self.responses.push(outgoing, encode_response(read_resp::Content::Event(event)))?;
                 }
                 None => unreadable.push(Settlement { position, outcome: DeliveryOutcome::Ack }),
             }

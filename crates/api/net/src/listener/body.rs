@@ -58,6 +58,8 @@ pub struct ChunkQueue {
 struct QueueState {
     chunks: VecDeque<Bytes>,
     bytes: usize,
+    /// The size of all chunks so far, including consumed ones.
+    pushed_bytes: u64,
     end: Option<BodyEnd>,
     reader: Option<Waker>,
     /// Whether the connection has dropped the body.
@@ -102,6 +104,7 @@ impl BodySender {
             return false;
         }
         state.bytes += chunk.len();
+        state.pushed_bytes += chunk.len() as u64;
         state.chunks.push_back(chunk);
         let waker = state.reader.take();
         drop(state);
@@ -115,6 +118,12 @@ impl BodySender {
     #[must_use]
     pub fn queued_bytes(&self) -> usize {
         self.queue.lock().bytes
+    }
+
+    /// Returns the number of bytes that have been appended in total.
+    #[must_use]
+    pub fn pushed_bytes(&self) -> u64 {
+        self.queue.lock().pushed_bytes
     }
 
     /// Returns whether the receiving body has been dropped, so that nothing more can be sent.
