@@ -28,7 +28,7 @@ use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{Code, Status};
 use quorate_net::listener::{BodyReservation, Connection, Protocol, ServingConnection, ShutdownSignal};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::access::{ADMINS, Credentials, Requirement, StreamPermission};
 use super::appending::{AppendBatch, AppendOutcome, check_name, expected_from_number, number_of_revision};
@@ -125,6 +125,7 @@ impl Protocol for TcpProtocol {
                 subscriptions: Mutex::default(),
                 transactions: Mutex::default(),
                 name: OnceLock::new(),
+                overloaded: Notify::new(),
             };
             if let Err(error) = session.run(connection, responses).await {
                 tracing::debug!(%error, "a legacy TCP connection ended");
@@ -155,6 +156,9 @@ struct TcpSession {
     transactions: Mutex<HashMap<i64, TcpTransaction>>,
     /// The connection name that the client sent.
     name: OnceLock<String>,
+    /// Notified to close the connection if a subscription cannot continue for lack of memory. Clients subscribe
+    /// again after they reconnect, whereas every reason for dropping a subscription is final.
+    overloaded: Notify,
 }
 
 /// Parses an expected version.
@@ -166,6 +170,10 @@ fn expected(number: i64) -> Result<ExpectedState, EventStoreError> {
 fn read<M: Message + Default>(body: Bytes) -> Result<M, EventStoreError> {
     quorate_net::grpc::decode(body)
         .map_err(|status| EventStoreError::invalid(format!("cannot decode the message: {}", status.message)))
+}
+
+fn is_too_busy(status: &Status) -> bool {
+    status.code == Code::Unavailable && status.message.contains("Busy")
 }
 
 /// Converts the error of a rejected write to a result code.
@@ -232,6 +240,7 @@ impl TcpSession {
         tokio::select! {
             result = writing => result,
             result = reading => result,
+            () = self.overloaded.notified() => Err("a subscription exceeded the response budget".into()),
             () = self.stopping.wait() => Ok(()),
         }
     }
@@ -329,7 +338,7 @@ impl TcpSession {
         let not_handled = |reason| NotHandled { reason: reason as i32, additional_info: None };
         match error.status.code {
             Code::Unauthenticated => self.send(command::NOT_AUTHENTICATED, id, &()).await,
-            Code::Unavailable if error.status.message.contains("Busy") => {
+            _ if is_too_busy(&error.status) => {
                 self.send(command::NOT_HANDLED, id, &not_handled(NotHandledReason::TooBusy)).await;
             }
             Code::Unavailable => {

@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::packages::{CorrelationId, package, swap_event_id_byte_order};
 use super::reading::{filter_options, to_indexed_event, to_resolved_event};
-use super::{TcpSession, command, read};
+use super::{TcpSession, command, is_too_busy, read};
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
 use crate::record::id_to_wire;
@@ -150,19 +150,23 @@ impl TcpSession {
             while let Ok(Some(response)) = responses.next().await {
                 let Some(package) = to_package(grpc::decode(response)?) else { continue };
                 // The subscription cannot continue without this event.
-                let Ok(package) = self.shared.responses.count(package) else { break };
+                let Ok(package) = self.shared.responses.count(package) else { return Ok(true) };
                 // If the connection is closed, the response is not needed.
                 let _ = self.outgoing.send(package).await;
             }
-            Ok::<(), EventStoreError>(())
+            Ok::<_, EventStoreError>(responses.failure().is_some_and(is_too_busy))
         };
-        tokio::select! {
+        let is_overloaded = tokio::select! {
             biased;
             // The client unsubscribed and has already been notified.
             _ = cancelled => return Ok(()),
-            done = forwarding => done?,
+            is_overloaded = forwarding => is_overloaded?,
+        };
+        if is_overloaded {
+            self.overloaded.notify_one();
+        } else {
+            self.drop_subscription(id, reason.await).await;
         }
-        self.drop_subscription(id, reason.await).await;
         Ok(())
     }
 

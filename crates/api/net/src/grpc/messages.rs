@@ -8,7 +8,7 @@ use http_body_util::BodyExt;
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
 
-use super::{Code, Status};
+use super::{Code, Status, status_of};
 use crate::listener::BodyReservation;
 
 /// The size of a message's prefix: a compression flag and the length.
@@ -112,6 +112,8 @@ pub struct MessageReader<B> {
     buffer: BytesMut,
     /// The memory reserved in the request body budget for an incomplete message.
     reservation: BodyReservation,
+    /// The error in the trailers, if the body is a response.
+    failure: Option<Box<Status>>,
 }
 
 impl<B> MessageReader<B>
@@ -120,7 +122,19 @@ where
     B::Error: std::fmt::Display,
 {
     pub fn new(body: B, message_bytes_max: usize, reservation: BodyReservation) -> Self {
-        Self { body, message_bytes_max, chunk: Bytes::new(), buffer: BytesMut::new(), reservation }
+        Self {
+            body,
+            message_bytes_max,
+            chunk: Bytes::new(),
+            buffer: BytesMut::new(),
+            reservation,
+            failure: None,
+        }
+    }
+
+    /// Returns the error with which a response has ended, if any.
+    pub fn failure(&self) -> Option<&Status> {
+        self.failure.as_deref()
     }
 
     /// Returns the next message, or `None` when the client has finished sending. It is cancellation-safe.
@@ -140,11 +154,13 @@ where
                         format!("the request was interrupted: {error}"),
                     ));
                 }
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.add(data);
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.add(data),
+                    Err(frame) => {
+                        self.failure =
+                            frame.trailers_ref().and_then(status_of).and_then(Result::err).map(Box::new);
                     }
-                }
+                },
             }
         }
     }
@@ -236,6 +252,15 @@ mod tests {
     use crate::listener::BodyBudget;
 
     const MAX: usize = 100;
+
+    #[tokio::test]
+    async fn error_in_the_trailers_of_a_response_is_retained() {
+        let (outgoing, body) = crate::listener::body_channel();
+        outgoing.finish(crate::grpc::trailers(&Status::new(Code::Unavailable, "busy")));
+        let mut reader = MessageReader::new(body, MAX, BodyBudget::default().reservation());
+        assert!(matches!(reader.next().await, Ok(None)));
+        assert_eq!(reader.failure().map(|status| status.code), Some(Code::Unavailable));
+    }
 
     #[test]
     fn message_with_too_many_fields_is_rejected() {
