@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::{Uuid, uuid};
-use serde::Deserialize;
+use quorate_models::streams::EVENTS_PER_APPEND_MAX;
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer as _};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -26,6 +28,33 @@ struct JsonEvent<'a> {
     data: Option<&'a RawValue>,
     #[serde(borrow, alias = "Metadata", alias = "metaData")]
     metadata: Option<&'a RawValue>,
+}
+
+/// Parses a list of events. Of a list that is too long for an append, it retains only enough to show that.
+fn parse_json_events(body: &[u8]) -> serde_json::Result<Vec<JsonEvent<'_>>> {
+    let mut deserializer = serde_json::Deserializer::from_slice(body);
+    let events = deserializer.deserialize_seq(EventListVisitor)?;
+    deserializer.end().map(|()| events)
+}
+
+struct EventListVisitor;
+
+impl<'de> Visitor<'de> for EventListVisitor {
+    type Value = Vec<JsonEvent<'de>>;
+
+    fn expecting(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        let mut events = Vec::new();
+        while events.len() <= EVENTS_PER_APPEND_MAX {
+            let Some(event) = list.next_element()? else { return Ok(events) };
+            events.push(event);
+        }
+        while list.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(events)
+    }
 }
 
 fn uuid_from_string(id: String) -> Uuid {
@@ -66,7 +95,7 @@ pub(super) fn parse_events(
         |error| EventStoreError::invalid(format!("the body is not a JSON list of events: {error}"));
     match content_type.as_str() {
         "application/vnd.eventstore.events+json" | "application/vnd.kurrent.events+json" => {
-            let parsed: Vec<JsonEvent<'_>> = serde_json::from_slice(&body).map_err(malformed)?;
+            let parsed = parse_json_events(&body).map_err(malformed)?;
             let raw = |value: Option<&RawValue>| {
                 value.map(|value| Bytes::copy_from_slice(value.get().as_bytes())).unwrap_or_default()
             };
@@ -104,7 +133,7 @@ pub(super) fn parse_events(
                 EventStoreError::invalid("the ES-EventType header is required to specify the event type")
             })?;
             if content_type == JSON
-                && let Err(error) = serde_json::from_slice::<serde::de::IgnoredAny>(&body)
+                && let Err(error) = serde_json::from_slice::<IgnoredAny>(&body)
             {
                 return Err(EventStoreError::invalid(format!("the body is not valid JSON: {error}")).into());
             }
@@ -116,4 +145,19 @@ pub(super) fn parse_events(
         _ => return Err(AtomError::UnsupportedType),
     }
     Ok(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_beyond_the_limit_are_not_retained() {
+        let retained = |count| {
+            let body = format!("[{}]", vec![r#"{"eventId": "", "eventType": ""}"#; count].join(","));
+            parse_json_events(body.as_bytes()).expect("the list is valid").len()
+        };
+        assert_eq!([0, 2, 3 * EVENTS_PER_APPEND_MAX].map(retained), [0, 2, EVENTS_PER_APPEND_MAX + 1]);
+        assert!(parse_json_events(b"[] x").is_err());
+    }
 }
