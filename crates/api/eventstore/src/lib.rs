@@ -57,7 +57,7 @@ use std::time::Duration;
 use ::http::request::Parts;
 use ::http::{Request, Response};
 use bytes::Bytes;
-use quorate_member::MemberHandle;
+use quorate_member::{LogRateLimiter, MemberHandle};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::grpc::{self, MessageReader, Status};
 use quorate_net::listener::{
@@ -160,6 +160,7 @@ struct EventStoreState {
     rates: subscriptions::SettlementRates,
     passwords: PasswordHasher,
     acls: AclCache,
+    log_limiter: LogRateLimiter,
     operations: OperationsState,
     leadership: leadership::LeadershipState,
     /// Held while a projection is changed, because each change may start a process and all changes write to
@@ -199,6 +200,7 @@ impl EventStore {
             rates: subscriptions::SettlementRates::default(),
             passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
+            log_limiter: LogRateLimiter::default(),
             operations: OperationsState::default(),
             leadership: leadership::LeadershipState::default(),
             projection_change_lock: tokio::sync::Mutex::default(),

@@ -191,6 +191,9 @@ impl CallContext {
             };
             dispatcher.assign(&mut plan, position, &pin_key);
         }
+        if new_deliveries_max == 0 && plan.has_capacity() {
+            self.warn_of_unsettled_limit(&subscription);
+        }
         plan.deliveries_max = plan.deliveries.len() + new_deliveries_max as usize;
         let mut next = subscription.next;
         while next[1] < subscription.replayed && plan.has_capacity() {
@@ -215,6 +218,19 @@ impl CallContext {
             Dispatch { subscription: number, from: subscription.next, next, deliveries: plan.deliveries };
         let result = self.propose_as_node(SubscriptionCommand::Dispatch(dispatch)).await?;
         Ok(result != SubscriptionResult::NotFound)
+    }
+
+    /// Logs why a subscription gets no new events although its consumers have capacity. Clients cannot see that.
+    fn warn_of_unsettled_limit(&self, subscription: &PersistentSubscription) {
+        let Some(suppressed) = self.log_limiter.permit("unsettled events") else { return };
+        tracing::warn!(
+            stream = subscription.name.source,
+            subscription = subscription.name.name,
+            unsettled = subscription.unsettled,
+            suppressed,
+            "a persistent subscription gets no new events until it settles some, because it or all \
+             subscriptions together have too many unsettled events; delete subscriptions that are not consumed"
+        );
     }
 
     /// Assigns events that were never delivered, and returns the position of the first one that remains.
