@@ -11,6 +11,10 @@ use crate::error::EventStoreError;
 /// The maximum size of an XML body. Parsing XML takes many times the time and memory that JSON does.
 const BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 64;
+/// For each element, the parser copies the namespaces of all open elements. This limits the total size of these
+/// copies, in which a namespace counts with the next constant more than its prefix and URI.
+const NAMESPACE_BYTES_MAX: usize = 512 << 20;
+const NAMESPACE_OVERHEAD_BYTES: usize = 64;
 /// The longest array field name that is repeated for every item. A longer name is written once, around the
 /// items, because otherwise a small event could produce a huge document.
 const REPEATED_BYTES_MAX: usize = 16;
@@ -45,6 +49,8 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
         return Err(invalid("it is larger than 4 MiB"));
     }
     let (mut open, mut root) = (Vec::<(Map<String, Value>, String)>::new(), None);
+    // The size of the namespaces in scope at each open element, and that of all copies so far.
+    let (mut scope_bytes, mut namespace_bytes) = (Vec::new(), 0);
     for event in EventReader::new(body) {
         match event.map_err(|error| invalid(&error.to_string()))? {
             XmlEvent::Doctype { .. } => return Err(invalid("DOCTYPE declarations are not allowed")),
@@ -54,7 +60,17 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
             XmlEvent::StartElement { .. } if open.len() == DEPTH_MAX => {
                 return Err(invalid("it is nested too deeply"));
             }
-            XmlEvent::StartElement { attributes, .. } => {
+            XmlEvent::StartElement { attributes, namespace, .. } => {
+                let sizes = namespace
+                    .0
+                    .iter()
+                    .map(|(prefix, uri)| NAMESPACE_OVERHEAD_BYTES + prefix.len() + uri.len());
+                scope_bytes.truncate(open.len());
+                scope_bytes.push(sizes.sum::<usize>());
+                namespace_bytes += scope_bytes.iter().sum::<usize>();
+                if namespace_bytes > NAMESPACE_BYTES_MAX {
+                    return Err(invalid("it has too many elements or namespaces"));
+                }
                 let fields = attributes
                     .into_iter()
                     .map(|attribute| (format!("@{}", attribute.name.local_name), attribute.value.into()));
@@ -139,6 +155,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn work_for_namespaces_is_limited() {
+        let document =
+            |elements| format!(r#"<r xmlns:n="{}">{}</r>"#, "u".repeat(1 << 16), "<a/>".repeat(elements));
+        assert!(parse(document(10).as_bytes()).is_ok());
+        assert!(parse(document(5000).as_bytes()).is_err());
+    }
 
     #[test]
     fn documents_round_trip_and_malicious_input_is_rejected() {
