@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use futures_util::stream::{self, Stream, StreamExt as _};
-use quorate_models::streams::{self, AppendCommand, StoredEvent, StreamRow};
+use quorate_models::streams::{self, AppendCommand, ExpectedState, StoredEvent, StreamRow};
 use quorate_store::{BodyError, BodyLocation, MissingLeaf, Tables};
 
 use super::EventStoreState;
@@ -97,9 +97,13 @@ impl EventStoreState {
     }
 
     /// Loads the leaves of the streams that an append writes to. On this member, the append then does not make
-    /// other commands wait for the disk.
+    /// other commands wait for the disk, and a corrupt leaf fails the request instead of stopping the member.
     pub(super) async fn prefetch_streams(&self, append: &AppendCommand) -> Result<(), EventStoreError> {
-        let mut names: Vec<_> = append.validated_streams().chain(append.virtual_streams()).collect();
+        let may_be_new =
+            append.writes.iter().filter(|write| !matches!(write.expected, ExpectedState::Revision(_)));
+        let of_new_streams = may_be_new.flat_map(|write| &write.virtual_streams_if_new);
+        let mut names: Vec<_> =
+            append.validated_streams().chain(append.virtual_streams()).chain(of_new_streams).collect();
         names.sort_unstable();
         names.dedup();
         for start in (0..names.len()).step_by(ROWS_PER_LOCK_MAX) {
