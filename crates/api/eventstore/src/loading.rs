@@ -17,8 +17,8 @@ const CONCURRENT_READS_MAX: usize = 8;
 const READ_AHEAD_EVENT_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of stream rows that are looked up under one acquisition of the tables' lock.
 const ROWS_PER_LOCK_MAX: usize = 256;
-/// The maximum number of events that one query looks up. A query starts again if a leaf is missing, so it would
-/// never finish if its leaves did not fit in the cache together.
+/// The maximum number of events that one query looks up. A query starts again if a leaf is missing, so it
+/// would never finish if its leaves did not fit in the cache together.
 const EVENTS_PER_QUERY_MAX: u64 = 256;
 
 /// The revisions that one query of a longer read covers.

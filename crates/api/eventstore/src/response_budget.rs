@@ -18,7 +18,8 @@ const BYTES_MIN: usize = 256 << 20;
 /// The budget is at least this multiple of the largest event, so that any event can be read. It is in memory
 /// as loaded, in a page and encoded, and JSON escapes make it up to six times as long.
 const BYTES_PER_EVENT_BYTE: usize = 10;
-/// The size up to which a single response is not counted. Streamed responses are counted in units of this size.
+/// The size up to which a single response is not counted. Streamed responses are counted in units of this
+/// size.
 const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 /// Reading pauses while more than this many bytes are queued for the client.
 pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
@@ -59,15 +60,15 @@ impl ResponseBudget {
     pub fn admit_call(&self) -> Result<MemoryReservation, EventStoreError> {
         self.calls.reserve_exactly(1).map_err(|_| {
             let message = format!(
-                "Server Is Too Busy: this node serves {STREAMING_CALLS_MAX} reads and subscriptions; end some \
-                 of them, or use another node"
+                "Server Is Too Busy: this node serves {STREAMING_CALLS_MAX} reads and subscriptions; end \
+                 some of them, or use another node"
             );
             Status::with(Code::Unavailable, message).into()
         })
     }
 
-    /// Queues a message of a streaming call. The message that completes a unit is charged for all of it, so that
-    /// small messages are counted without a reservation for each.
+    /// Queues a message of a streaming call. The message that completes a unit is charged for all of it, so
+    /// that small messages are counted without a reservation for each.
     pub fn push(&self, outgoing: &BodySender, message: Bytes) -> Result<(), EventStoreError> {
         let uncounted = (outgoing.pushed_bytes() % UNCOUNTED_BYTES_MAX as u64) as usize;
         let units = (uncounted + message.len()) / UNCOUNTED_BYTES_MAX;
@@ -75,8 +76,8 @@ impl ResponseBudget {
         Ok(())
     }
 
-    /// Returns the number of queued bytes at which a call pauses. Queues are kept short while memory is scarce,
-    /// so that many slow subscribers wait instead of failing.
+    /// Returns the number of queued bytes at which a call pauses. Queues are kept short while memory is
+    /// scarce, so that many slow subscribers wait instead of failing.
     pub fn queued_bytes_max(&self, outgoing: &BodySender) -> usize {
         let is_scarce = outgoing.queued_bytes() >= UNCOUNTED_BYTES_MAX && self.memory.is_half_used();
         if is_scarce { UNCOUNTED_BYTES_MAX } else { QUEUED_BYTES_MAX }
@@ -88,7 +89,8 @@ impl ResponseBudget {
         outgoing.queued_bytes() > 2 * self.queued_bytes_max(outgoing)
     }
 
-    /// Called before each page. Applies backpressure from a slow client, and yields to the thread's other calls.
+    /// Called before each page. Applies backpressure from a slow client, and yields to the thread's other
+    /// calls.
     pub async fn apply_backpressure(&self, outgoing: &BodySender) {
         outgoing.wait_until_below(self.queued_bytes_max(outgoing)).await;
         tokio::task::consume_budget().await;

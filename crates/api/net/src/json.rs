@@ -87,8 +87,8 @@ fn without_byte_order_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
-/// Like [`fields`], but returns only the fields in `names`. The other ones, of which a client may send millions,
-/// are not stored.
+/// Like [`fields`], but returns only the fields in `names`. The other ones, of which a client may send
+/// millions, are not stored.
 pub fn selected_fields<'a>(text: &'a [u8], names: &[&str]) -> Option<BTreeMap<String, &'a RawValue>> {
     let mut deserializer = serde_json::Deserializer::from_slice(without_byte_order_mark(text));
     let selected = deserializer.deserialize_map(FieldSelector(names)).ok()?;

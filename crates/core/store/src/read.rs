@@ -198,8 +198,8 @@ impl Store {
         }
     }
 
-    /// Starts to read these records from disk concurrently and returns, so that loading them one after another
-    /// does not wait for the disk each time.
+    /// Starts to read these records from disk concurrently and returns, so that loading them one after
+    /// another does not wait for the disk each time.
     pub fn prefetch(&self, locations: &[BodyLocation]) {
         for &at in locations {
             let source = self.read().find_body(at);

@@ -11,8 +11,8 @@ use crate::error::EventStoreError;
 /// The maximum size of an XML body. Parsing XML takes many times the time and memory that JSON does.
 const BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 64;
-/// For each element, the parser copies the namespaces of all open elements. This limits the total size of these
-/// copies, in which a namespace counts with the next constant more than its prefix and URI.
+/// For each element, the parser copies the namespaces of all open elements. This limits the total size of
+/// these copies, in which a namespace counts with the next constant more than its prefix and URI.
 const NAMESPACE_BYTES_MAX: usize = 512 << 20;
 const NAMESPACE_OVERHEAD_BYTES: usize = 64;
 /// The longest array field name that is repeated for every item. A longer name is written once, around the

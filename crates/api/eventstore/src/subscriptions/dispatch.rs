@@ -220,7 +220,8 @@ impl CallContext {
         Ok(result != SubscriptionResult::NotFound)
     }
 
-    /// Logs why a subscription gets no new events although its consumers have capacity. Clients cannot see that.
+    /// Logs why a subscription gets no new events although its consumers have capacity. Clients cannot see
+    /// that.
     fn warn_of_unsettled_limit(&self, subscription: &PersistentSubscription) {
         let Some(suppressed) = self.log_limiter.permit("unsettled events") else { return };
         tracing::warn!(
@@ -229,7 +230,7 @@ impl CallContext {
             unsettled = subscription.unsettled,
             suppressed,
             "a persistent subscription gets no new events until it settles some, because it or all \
-             subscriptions together have too many unsettled events; delete subscriptions that are not consumed"
+             subscriptions together have too many unsettled events; delete those that are not consumed"
         );
     }
 

@@ -156,8 +156,8 @@ struct TcpSession {
     transactions: Mutex<HashMap<i64, TcpTransaction>>,
     /// The connection name that the client sent.
     name: OnceLock<String>,
-    /// Notified to close the connection if a subscription cannot continue for lack of memory. Clients subscribe
-    /// again after they reconnect, whereas every reason for dropping a subscription is final.
+    /// Notified to close the connection if a subscription cannot continue for lack of memory. Clients
+    /// subscribe again after they reconnect, whereas every reason for dropping a subscription is final.
     overloaded: Notify,
 }
 

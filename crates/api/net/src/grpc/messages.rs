@@ -71,8 +71,8 @@ pub fn decode_nested<M: Message + Default>(bytes: Bytes, shape: &MessageShape) -
     decode(bytes)
 }
 
-/// Subtracts the fields of a message from `remaining`. Returns `None` if it stopped early: at zero, or where the
-/// decoder will report an error.
+/// Subtracts the fields of a message from `remaining`. Returns `None` if it stopped early: at zero, or where
+/// the decoder will report an error.
 fn count_fields(mut message: &[u8], shape: &MessageShape, depth: usize, remaining: &mut usize) -> Option<()> {
     while !message.is_empty() {
         *remaining = remaining.checked_sub(1)?;

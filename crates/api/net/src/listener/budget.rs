@@ -8,8 +8,8 @@
 //! quarter in total (see [`crate::fairness`]). A reservation is released when its [`MemoryReservation`] is
 //! dropped.
 //!
-//! A client may leave a response unread for as long as it likes, unless the budget runs out. The connections on
-//! which heavy clients have stalled are then closed (see [`MemoryBudget::count_response`]).
+//! A client may leave a response unread for as long as it likes, unless the budget runs out. The connections
+//! on which heavy clients have stalled are then closed (see [`MemoryBudget::count_response`]).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -115,8 +115,8 @@ impl MemoryBudget {
         Ok(MemoryReservation { permit: permit.ok_or_else(|| self.reject(bytes))? })
     }
 
-    /// Returns `response` wrapped so that it holds `counted_bytes` bytes of the budget until the connection has
-    /// consumed it. If that takes long and the budget runs out meanwhile, the connection may be closed.
+    /// Returns `response` wrapped so that it holds `counted_bytes` bytes of the budget until the connection
+    /// has consumed it. If that takes long and the budget runs out meanwhile, the connection may be closed.
     pub fn count_response(&self, response: Bytes, counted_bytes: usize) -> Result<Bytes, BudgetExceeded> {
         if counted_bytes == 0 {
             return Ok(response);
@@ -144,8 +144,8 @@ impl MemoryBudget {
         BudgetExceeded { bytes, bytes_max: self.bytes_max }
     }
 
-    /// Closes the connections on which a heavy client has a stalled response. Light clients are spared, so that
-    /// nobody can get another user's slow subscriber disconnected by exhausting the budget.
+    /// Closes the connections on which a heavy client has a stalled response. Light clients are spared, so
+    /// that nobody can get another user's slow subscriber disconnected by exhausting the budget.
     fn close_stalled_connections(&self, now: Instant) {
         let mut unsent = self.unsent.lock();
         if unsent.searched_at.is_some_and(|searched_at| now < searched_at + SEARCH_INTERVAL) {

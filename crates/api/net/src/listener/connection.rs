@@ -176,7 +176,9 @@ impl ConnectionHandler {
         let client = Arc::clone(&service.client);
         let result = match protocol {
             DetectedProtocol::Http2 => tokio::select! {
-                result = http2::serve(stream, service, self.stopping.clone()) => result.map_err(BoxError::from),
+                result = http2::serve(stream, service, self.stopping.clone()) => {
+                    result.map_err(BoxError::from)
+                }
                 () = client.close.notified() => return self.log_closed(peer, STALLED),
             },
             DetectedProtocol::Http1 => tokio::select! {

@@ -208,8 +208,8 @@ impl<'a> Appender<'a> {
         }))
     }
 
-    /// Adds the leaves that duplicate detection will need next to the one that it is missing. Otherwise a retry
-    /// of old events would wait for the disk once for each of them.
+    /// Adds the leaves that duplicate detection will need next to the one that it is missing. Otherwise a
+    /// retry of old events would wait for the disk once for each of them.
     fn with_upcoming_leaves(
         &self,
         MissingLeaf(first): MissingLeaf,
@@ -296,8 +296,8 @@ impl<'a> Appender<'a> {
         })
     }
 
-    /// Returns the revision that the first event of `write` has if an earlier attempt succeeded. The write must
-    /// have events.
+    /// Returns the revision that the first event of `write` has if an earlier attempt succeeded. The write
+    /// must have events.
     fn first_revision_if_retry(&self, row: &StreamRow, write: &StreamWrite) -> Option<u64> {
         match write.expected {
             ExpectedState::Revision(revision) => Some(revision.saturating_add(1)),
