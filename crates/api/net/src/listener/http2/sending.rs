@@ -129,6 +129,10 @@ impl ResponseWriter {
         frames::put_frame_header(out, len, DATA, flags, self.stream);
         out.extend_from_slice(&self.chunk[..len]);
         self.chunk.advance(len);
+        if self.chunk.is_empty() {
+            // An empty slice would hold its buffer, and the buffer's memory budget, while the stream is idle.
+            self.chunk = Bytes::new();
+        }
         if let Some((name, value)) = trailer {
             put_header_block(out, self.stream, true, |out| {
                 encoder.begin(out);
@@ -163,5 +167,23 @@ fn put_header_block(out: &mut Vec<u8>, stream: u32, ends_stream: bool, put: impl
             stream,
         );
         out.extend_from_slice(part);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::listener::{MemoryBudget, body_channel};
+
+    #[test]
+    fn idle_stream_does_not_hold_its_last_chunk() {
+        let (budget, (outgoing, body)) = (MemoryBudget::new(100), body_channel());
+        outgoing.push(budget.count_response("event".into(), 100).expect("the budget is free"));
+        let (mut encoder, mut out) = (HpackEncoder::new(), Vec::new());
+        let mut writer = ResponseWriter::begin(1, Response::new(body), false, &mut encoder, &mut out)
+            .expect("the response has a body");
+        let stream = StreamShared::new(1, Arc::default());
+        assert!(matches!(writer.step(&stream, 100, &mut encoder, &mut out), SendProgress::Data(5)));
+        assert!(budget.reserve_exactly(100).is_ok());
     }
 }
