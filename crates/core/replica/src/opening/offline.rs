@@ -75,14 +75,16 @@ pub fn read_log(
 /// the result.
 ///
 /// Every entry counts as committed, as in a force-new-cluster recovery, because an acknowledged write may be
-/// in an entry that this member never learned was committed. Later entries are never applied.
+/// in an entry that this member never learned was committed. Later entries are never applied, but an entry
+/// that one of them skips is skipped.
 pub fn replay_to_checkpoint(
     wal_disk: &Arc<dyn Disk>,
     disk: &Arc<dyn Disk>,
     config: OpenConfig,
     last: LogIndex,
 ) -> Result<CheckpointExport, ReplayError> {
-    let last = last.min(commit_whole_log(wal_disk, &config)?);
+    let log_end = commit_whole_log(wal_disk, &config)?;
+    let last = last.min(log_end);
     // A member that has lost entries must not vote, but what it has may be all that is left.
     lost_log::clear(disk.as_ref()).map_err(OpenError::LostLogFile)?;
     let stages = open(wal_disk, disk, config, None, ChangeFeeds::new(FEED_BYTES), CurrentTime::default())?;
@@ -91,11 +93,13 @@ pub fn replay_to_checkpoint(
         checkpoint if last < checkpoint => return Err(ReplayError::BeforeCheckpoint { checkpoint }),
         _ => {}
     }
-    let mut replay = OfflineReplay { stages, last, inputs: VecDeque::new() };
+    let mut replay = OfflineReplay { stages, last, log_end, inputs: VecDeque::new() };
     let applied = replay.run_catching_panics();
     if replay.stages.apply.applied_index() < last {
+        let paused = replay.stages.apply.pause_reason();
+        let paused = paused.map(|reason| format!("it failed in this replay or on the member: {reason}"));
         let reason =
-            applied.err().unwrap_or_else(|| "it fails, or needs a record that is corrupt".to_owned());
+            applied.err().or(paused).unwrap_or_else(|| "it needs a record that is corrupt".to_owned());
         return Err(ReplayError::Entry { index: replay.stages.apply.applied_index().next(), reason });
     }
     applied.map_err(|reason| ReplayError::Checkpoint { reason })?;
@@ -125,6 +129,8 @@ fn commit_whole_log(wal_disk: &Arc<dyn Disk>, config: &OpenConfig) -> Result<Log
 struct OfflineReplay {
     stages: ReplicaStages,
     last: LogIndex,
+    /// The end of the stored log. A sole voter appends to it, but the member itself never decided that.
+    log_end: LogIndex,
     inputs: VecDeque<StageInput>,
 }
 
@@ -168,7 +174,11 @@ impl OfflineReplay {
                 outputs.push(report.into());
             }
             StageInput::Apply(ApplyInput::Entries(mut entries)) => {
-                entries.retain(|committed| committed.entry.index <= self.last);
+                entries.retain(|committed| committed.entry.index <= self.log_end);
+                let wanted = entries.partition_point(|committed| committed.entry.index <= self.last);
+                if wanted < entries.len() {
+                    stages.apply.look_past_end(&entries.split_off(wanted));
+                }
                 stages.apply.step(ApplyInput::Entries(entries));
             }
             // A sole voter elects itself. It must not do a leader's work, such as expiring leases.

@@ -30,6 +30,8 @@ pub(crate) mod clock;
 #[cfg(test)]
 mod command_kinds_tests;
 pub mod containment;
+#[cfg(test)]
+mod containment_tests;
 mod counters;
 pub(crate) mod divergence;
 #[cfg(test)]

@@ -54,6 +54,9 @@ pub(super) struct Containment {
     held: Vec<LogIndex>,
     /// The entries whose skip request is committed but not applied, and whether this stage has skipped them.
     skips: BTreeMap<LogIndex, bool>,
+    /// Set in an offline replay that ends before the log does. It may never reach a request in `skips`, but
+    /// no entry ever follows its checkpoints.
+    ends_early: bool,
     background_backoff: Backoff,
     checkpoint_backoff: Backoff,
     /// Outputs that follow all other outputs of the current or next iteration.
@@ -124,6 +127,17 @@ impl ApplyStage {
         if let Some(files) = &mut self.containment.files {
             files.replay.finish();
         }
+    }
+
+    /// Notes the skip requests among committed entries that follow the end of an offline replay.
+    pub(crate) fn look_past_end(&mut self, entries: &[CommittedEntry]) {
+        self.containment.look_ahead(entries);
+        self.containment.ends_early = true;
+    }
+
+    /// Returns why the stage is paused, if it is.
+    pub(crate) fn pause_reason(&self) -> Option<&str> {
+        self.containment.pause.as_ref().map(|pause| pause.reason.as_str())
     }
 
     /// Returns whether the next entry must wait for a decision of the cluster.
@@ -399,7 +413,7 @@ impl ApplyStage {
         let containment = &self.containment;
         if !self.is_checkpoint_due()
             || containment.has_partial_command()
-            || containment.skips.values().any(|is_skipped| *is_skipped)
+            || (!containment.ends_early && containment.skips.values().any(|is_skipped| *is_skipped))
             || containment.checkpoint_backoff.is_waiting(self.now)
         {
             return;

@@ -1,0 +1,72 @@
+//! Tests of how pauses and skipped entries interact with the rest of a member.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_consensus::{Entry, EntryKind};
+use quorate_disk::{Disk, MemoryDisk};
+use quorate_ids::{ClusterTime, LogIndex, RequestOrigin, Term, WallTime};
+use quorate_models::ModelId;
+use quorate_wal::{Wal, WalRecord};
+
+use super::containment::{ContainmentConfig, FaultHook, Task};
+use super::log_writer::encode_entry;
+use super::tests::{bootstrap_spec, config, identity, open_stages, put};
+use crate::envelope::Envelope;
+use crate::membership::MembershipRequest;
+use crate::opening::{OpenConfig, ReplayError, replay_to_checkpoint};
+
+/// A binary in which every put of [`put`] panics.
+#[derive(Debug)]
+struct PanicsOnPut;
+
+impl FaultHook for PanicsOnPut {
+    fn on_task(&self, task: Task, entry: &[u8]) {
+        assert!(task != Task::Command || !entry.ends_with(&put()), "planted panic");
+    }
+}
+
+fn faulty_config() -> OpenConfig {
+    OpenConfig {
+        containment: Some(ContainmentConfig { fault_hook: Some(Arc::new(PanicsOnPut)) }),
+        ..config()
+    }
+}
+
+/// Returns an entry with a request from the member under test.
+fn entry(index: u64, model: ModelId, command: Bytes) -> Entry {
+    let origin = RequestOrigin { member: identity().member, run_id: 1, seq: index };
+    let (cluster_time, wall_time) = (ClusterTime(index), WallTime(index));
+    let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
+    Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Command, data }
+}
+
+/// Returns the disk of a stopped member whose log holds two puts, and then a request to skip the first.
+fn disk_with_skipped_entry() -> Arc<dyn Disk> {
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    drop(open_stages(&disk, Some(&bootstrap_spec(3))).expect("the bootstrap succeeds"));
+    let request = MembershipRequest::SkipEntry { index: LogIndex(2) }.encode();
+    let entries =
+        [entry(2, ModelId::KEYS, put()), entry(3, ModelId::KEYS, put()), entry(4, ModelId::MEMBER, request)];
+    let records = entries.map(|entry| WalRecord::Entry {
+        index: entry.index,
+        term: entry.term,
+        tag: None,
+        payload: encode_entry(&entry),
+    });
+    let (mut wal, _) = Wal::open(disk.clone(), config().wal, None).expect("the WAL opens");
+    wal.append(&records).expect("the append succeeds");
+    disk
+}
+
+#[test]
+fn offline_replay_can_end_between_a_skipped_entry_and_its_request() {
+    let replay = |last| {
+        let disk = disk_with_skipped_entry();
+        let export = replay_to_checkpoint(&disk, &disk, faulty_config(), LogIndex(last));
+        export.map(|export| export.meta().applied_index)
+    };
+    let Err(ReplayError::Entry { index, reason }) = replay(4) else { panic!("the second put must fail") };
+    assert!(index == LogIndex(3) && reason.contains("planted panic"), "{index}: {reason}");
+    assert_eq!(replay(2).expect("the first put is skipped"), LogIndex(2));
+}
