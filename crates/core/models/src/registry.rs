@@ -304,6 +304,14 @@ macro_rules! models {
 }
 
 impl Models {
+    /// Rebuilds all caches from `tables` and restarts the feeds, after a panic has left them in an unknown
+    /// state. The results of earlier commands stay readable.
+    pub fn reopen(&mut self, tables: &Tables) {
+        let reopened = Self::open(tables, self.feeds());
+        let replaced = std::mem::replace(self, reopened);
+        self.keys.model.inherit_history_pins(replaced.keys.model);
+    }
+
     /// Returns the current revision of the `keys` model.
     #[must_use]
     pub fn revision(&self) -> Revision {

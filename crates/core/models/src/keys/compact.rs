@@ -124,6 +124,12 @@ struct VisitedChange {
 }
 
 impl Keys {
+    /// Takes over the pins of the model that this one replaces on the same tables. The results of earlier
+    /// commands may still be waiting to be read.
+    pub(crate) fn inherit_history_pins(&mut self, replaced: Self) {
+        self.history_pins = replaced.history_pins;
+    }
+
     /// Runs one slice of physical compaction, covering at most `budget_records` changes, and returns whether
     /// more remains, which includes work that a deferred result delays. This is not replicated. Call it under
     /// the write lock, between commands or between slices.

@@ -75,10 +75,8 @@ impl Model for Keys {
     }
 
     fn restore_after_rollback(&mut self, tables: &Tables) {
-        // The results of earlier commands may still be waiting to be read.
-        let history_pins = std::mem::take(&mut self.history_pins);
-        *self = Self::open(tables);
-        self.history_pins = history_pins;
+        let replaced = std::mem::replace(self, Self::open(tables));
+        self.inherit_history_pins(replaced);
     }
 
     fn publish(&mut self, result: &KeysResult, feed: &KeysFeed) -> bool {

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::{Disk, MemoryDisk};
-use quorate_ids::{ClusterTime, LogIndex, RequestOrigin, Term, WallTime};
-use quorate_models::ModelId;
+use quorate_ids::{ClusterTime, LogIndex, RequestOrigin, Revision, Term, WallTime};
+use quorate_models::keys::{self, Command, DeleteRange, KeysResult, Put, RangeEnd};
+use quorate_models::{ChangeFeeds, CommandResult, ModelId};
 use quorate_wal::{Wal, WalRecord};
 
 use super::containment::{ContainmentConfig, FaultHook, Task};
 use super::log_writer::encode_entry;
-use super::tests::{bootstrap_spec, config, identity, open_stages, put};
+use super::tests::{at, bootstrap_spec, config, identity, open_stages, put};
+use super::{ApplyInput, CommittedEntry, Effect, StageOutput};
 use crate::envelope::Envelope;
 use crate::membership::MembershipRequest;
-use crate::opening::{OpenConfig, ReplayError, replay_to_checkpoint};
+use crate::opening::{OpenConfig, ReplayError, open, replay_to_checkpoint};
+use crate::request::{AppliedResult, ProposalResult};
 
 /// A binary in which every put of [`put`] panics.
 #[derive(Debug)]
@@ -69,4 +72,49 @@ fn offline_replay_can_end_between_a_skipped_entry_and_its_request() {
     let Err(ReplayError::Entry { index, reason }) = replay(4) else { panic!("the second put must fail") };
     assert!(index == LogIndex(3) && reason.contains("planted panic"), "{index}: {reason}");
     assert_eq!(replay(2).expect("the first put is skipped"), LogIndex(2));
+}
+
+#[test]
+fn panic_keeps_the_history_that_an_earlier_response_needs() {
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+    let mut stages =
+        open(&disk, &disk, faulty_config(), Some(&bootstrap_spec(3)), ChangeFeeds::new(0), at(0))
+            .expect("the member opens");
+    let key = Bytes::from_static(b"other");
+    let put_other = Command::Put(Put {
+        key: key.clone(),
+        value: key.clone(),
+        lease: 0,
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    });
+    let delete = Command::DeleteRange(DeleteRange { key, end: RangeEnd::Unbounded, prev_kv: true });
+    let commands = [&put_other, &delete, &put_other, &Command::Compact { revision: Revision(4) }];
+    let entries = (2..).zip(commands.map(keys::encode).into_iter().chain([put()]));
+    let committed =
+        |(index, command)| CommittedEntry { entry: entry(index, ModelId::KEYS, command), decision: None };
+    stages.apply.step(ApplyInput::Entries(entries.map(committed).collect()));
+    let mut outputs = Vec::new();
+    while stages.apply.has_work() {
+        outputs.extend(stages.apply.work(at(0)));
+    }
+    assert_eq!(stages.apply.pause_reason(), Some("planted panic"));
+    for _ in 0..10 {
+        stages.apply.run_background_work();
+    }
+    let deleted = outputs.into_iter().find_map(|output| match output {
+        StageOutput::Effect(Effect::Respond { seq: 3, outcome: Ok(AppliedResult { reply, .. }) }) => {
+            Some(reply)
+        }
+        _ => None,
+    });
+    let Some(ProposalResult::Model(CommandResult::Keys(result @ KeysResult::Deferred(_)))) = deleted else {
+        panic!("the result of the delete must be deferred")
+    };
+    let result = result.complete(&stages.store);
+    assert!(
+        matches!(&result, Ok(KeysResult::DeleteRange(delete)) if delete.previous.len() == 1),
+        "{result:?}"
+    );
 }

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_ids::{LogIndex, MemberId};
+use quorate_models::ApplyStep;
 use quorate_models::staged::AssembledCommand;
-use quorate_models::{ApplyStep, Models};
 use quorate_store::Tables;
 
 use super::ApplyStage;
@@ -245,7 +245,7 @@ impl ApplyStage {
             tables.commit_step();
         }
         tables.roll_back_step();
-        self.models = Models::open(tables, self.models.feeds());
+        self.models.reopen(tables);
     }
 
     // ---- Pauses ----
