@@ -10,11 +10,13 @@ use quorate_models::keys::{self, Command, DeleteRange, KeysResult, Put, RangeEnd
 use quorate_models::{ChangeFeeds, CommandResult, ModelId};
 use quorate_wal::{Wal, WalRecord};
 
-use super::containment::{ContainmentConfig, FaultHook, Task};
+use super::containment::{ContainmentConfig, FaultHook, PausedEntry, Task};
+use super::leaving_tests::TwoMembers;
 use super::log_writer::encode_entry;
-use super::tests::{at, bootstrap_spec, config, identity, open_stages, put};
-use super::{ApplyInput, CommittedEntry, Effect, StageOutput};
+use super::tests::{TICK_NANOS, at, bootstrap_spec, config, identity, open_stages, put};
+use super::{ApplyInput, CommittedEntry, Effect, LogInput, StageOutput};
 use crate::envelope::Envelope;
+use crate::frame::SnapshotId;
 use crate::membership::MembershipRequest;
 use crate::opening::{OpenConfig, ReplayError, open, replay_to_checkpoint};
 use crate::request::{AppliedResult, ProposalResult};
@@ -117,4 +119,35 @@ fn panic_keeps_the_history_that_an_earlier_response_needs() {
         matches!(&result, Ok(KeysResult::DeleteRange(delete)) if delete.previous.len() == 1),
         "{result:?}"
     );
+}
+
+/// Passes `input` to the log loop of a member, and runs the cluster for two election timeouts.
+fn step_and_run(cluster: &mut TwoMembers, member: usize, input: LogInput) {
+    cluster.members[member].log_loop.step(input, at(cluster.ticks * TICK_NANOS));
+    (0..20).for_each(|_| cluster.tick());
+}
+
+fn paused_at(index: LogIndex) -> LogInput {
+    let entry = PausedEntry { index, kind: String::new(), fingerprint: 0, is_first_attempt: true };
+    LogInput::ApplyPaused { entry, members: Vec::new() }
+}
+
+#[test]
+fn paused_member_applies_backpressure_only_during_its_repair() {
+    let (mut cluster, leader, follower) = TwoMembers::start_with_leader();
+    let propose = |seq| LogInput::Propose { seq, model: ModelId::KEYS, command: put() };
+    let index = LogIndex(cluster.committed(leader) + 1);
+    cluster.members[follower].apply.step(ApplyInput::Hold(vec![index]));
+    step_and_run(&mut cluster, leader, propose(1));
+    step_and_run(&mut cluster, follower, paused_at(index));
+    step_and_run(&mut cluster, follower, LogInput::MemtablePressure(true));
+    step_and_run(&mut cluster, leader, propose(2));
+    assert_eq!(cluster.members[follower].log_loop.status().last_index, index.next());
+
+    let point = SnapshotId { index, term: cluster.members[leader].log_loop.status().term };
+    let membership = cluster.members[leader].apply.membership().clone();
+    step_and_run(&mut cluster, leader, LogInput::Checkpointed { point, membership });
+    step_and_run(&mut cluster, leader, propose(3));
+    let last_index = |member: usize| cluster.members[member].log_loop.status().last_index;
+    assert_eq!((last_index(leader), last_index(follower)), (index.next().next(), index.next()));
 }

@@ -127,10 +127,7 @@ impl LogLoop {
         if !matches!(message.kind(), MessageKind::Heartbeat | MessageKind::HeartbeatResponse) {
             self.ticker.record_activity();
         }
-        if message.entries_bytes() > 0
-            && self.backlog.is_lagging()
-            && !self.recovery.is_blocked(self.backlog.committed())
-        {
+        if message.entries_bytes() > 0 && self.backlog.is_lagging() && !self.may_need_later_entry() {
             // Backpressure: the leader sends the entries again, and the apply stage catches up in the
             // meantime.
             return;

@@ -74,8 +74,7 @@ impl Recovery {
         self.pause.as_ref().map(|pause| &pause.entry)
     }
 
-    /// Returns whether the apply stage may be waiting for a later log entry. Backpressure must not keep that
-    /// entry out.
+    /// Returns whether the apply stage is paused, or may be waiting for a skip request to be committed.
     pub fn is_blocked(&self, committed: LogIndex) -> bool {
         self.pause.is_some() || self.skips.has_uncommitted(committed)
     }
@@ -167,6 +166,12 @@ impl Recovery {
 }
 
 impl LogLoop {
+    /// Returns whether the apply stage may be waiting for a later log entry, which backpressure must not keep
+    /// out. A repair needs none, and may take longer than the cluster's writes would fit in memory.
+    pub(super) fn may_need_later_entry(&self) -> bool {
+        self.recovery.is_blocked(self.backlog.committed()) && !self.snapshots.is_repairing()
+    }
+
     pub(super) fn on_apply_paused(&mut self, entry: PausedEntry, members: Vec<MemberId>, now: CurrentTime) {
         let since = now.monotonic;
         self.recovery.pause =

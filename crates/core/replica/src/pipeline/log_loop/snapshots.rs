@@ -112,6 +112,11 @@ impl SnapshotTracker {
         self.is_installing_repair
     }
 
+    /// Returns whether a repair is being fetched or installed.
+    pub fn is_repairing(&self) -> bool {
+        self.is_installing_repair || self.fetching.as_ref().is_some_and(|fetch| fetch.message.is_none())
+    }
+
     fn take_fetch(&mut self, from: MemberId, point: SnapshotId) -> Option<PendingFetch> {
         self.fetching.take_if(|fetch| fetch.from == from && fetch.point == point)
     }
