@@ -151,3 +151,12 @@ fn paused_member_applies_backpressure_only_during_its_repair() {
     let last_index = |member: usize| cluster.members[member].log_loop.status().last_index;
     assert_eq!((last_index(leader), last_index(follower)), (index.next().next(), index.next()));
 }
+
+#[test]
+fn stalled_leader_does_not_give_way_to_a_paused_member() {
+    let (mut cluster, leader, follower) = TwoMembers::start_with_leader();
+    let term = cluster.members[leader].log_loop.status().term;
+    step_and_run(&mut cluster, follower, paused_at(LogIndex(1000)));
+    step_and_run(&mut cluster, leader, LogInput::Stalled(true));
+    assert_eq!((cluster.leader(), cluster.members[leader].log_loop.status().term), (Some(leader), term));
+}

@@ -5,6 +5,7 @@
 //! member's checkpoint. If all have failed alike on their first attempt, the leader has the entry skipped.
 //! Otherwise an operator decides.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use quorate_ids::{LogIndex, MemberId, Monotonic, Term};
@@ -194,6 +195,8 @@ impl LogLoop {
         self.recovery.reports.retain(|id, _| members.get(*id).is_some());
         self.recovery.reports.insert(from, PeerReport { status, received_at: now.monotonic });
         let Some(failure) = status.failure else { return };
+        // A paused leader accepts no writes, so leadership must not move there.
+        self.stalls.record_peer_report(from, true, now.monotonic);
         if self.recovery.pause.is_none() {
             let response = self.apply_status();
             self.out.send(from, Priority::Control, &response);
@@ -263,7 +266,8 @@ impl LogLoop {
         let peers =
             || cluster.others().filter_map(|peer| Some((peer, self.recovery.recent_report(peer.id, now)?)));
         let successor = peers()
-            .find(|(peer, status)| !peer.is_learner && status.failure.is_none() && status.applied >= index);
+            .filter(|(peer, status)| !peer.is_learner && status.failure.is_none() && status.applied >= index)
+            .min_by_key(|(peer, _)| Reverse(self.stalls.progress_of(peer.id, now)));
         // The local log continues from the checkpoint only if it already has the checkpoint's entry.
         let usable = index..=self.backlog.committed();
         let sources = peers().filter(|(_, status)| usable.contains(&status.checkpoint.index));
