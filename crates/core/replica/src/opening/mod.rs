@@ -287,7 +287,7 @@ fn enable_containment(
     disk: &Arc<dyn Disk>,
     log_end: LogIndex,
 ) -> Result<(), OpenError> {
-    let failure = FailureRecord::open(disk.clone(), stages.identity.incarnation);
+    let failure = FailureRecord::open(disk.clone(), stages.identity.incarnation, log_end <= BOOTSTRAP_INDEX);
     let replay = ReplayProgress::open(disk.clone(), stages.apply.applied_index(), log_end);
     let files = PauseFiles { failure: failure.map_err(OpenError::FailureRecord)?, replay };
     stages.apply.enable_pausing(files, config.fault_hook.clone());

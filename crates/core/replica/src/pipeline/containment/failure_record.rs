@@ -31,11 +31,18 @@ pub(crate) struct FailureRecord {
 }
 
 impl FailureRecord {
-    /// Reads the record. One that another incarnation wrote refers to another log, and is ignored.
-    pub fn open(disk: Arc<dyn Disk>, incarnation: Incarnation) -> io::Result<Self> {
+    /// Reads the record. One that another incarnation wrote refers to another log, and is ignored. A
+    /// corrupt one is removed if the log is empty, as it is after `--discard-data`.
+    pub fn open(disk: Arc<dyn Disk>, incarnation: Incarnation, is_log_empty: bool) -> io::Result<Self> {
         let mut record = Self { disk, incarnation, failure: None };
         if let Some(bytes) = small_file::read(record.disk.as_ref(), FILE)? {
-            let corrupt = || io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is corrupt"));
+            if is_log_empty && decode(&bytes).is_none() {
+                return small_file::remove(record.disk.as_ref(), FILE).map(|()| record);
+            }
+            let advice =
+                "replace this member with --discard-data, or delete the file if it is the only member";
+            let corrupt =
+                || io::Error::new(io::ErrorKind::InvalidData, format!("{FILE} is corrupt; {advice}"));
             let (writer, failure) = decode(&bytes).ok_or_else(corrupt)?;
             record.failure = (writer == incarnation).then_some(failure);
         }
@@ -92,7 +99,7 @@ mod tests {
     #[test]
     fn record_binds_only_the_incarnation_that_wrote_it() {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        let open = |incarnation| FailureRecord::open(disk.clone(), Incarnation(incarnation));
+        let open = |incarnation| FailureRecord::open(disk.clone(), Incarnation(incarnation), false);
         let failure_of = |incarnation| open(incarnation).expect("the record is valid").failure;
         assert!(open(1).expect("the record is optional").save(LogIndex(7), "bug"));
         assert_eq!(failure_of(1), Some(FirstFailure { index: LogIndex(7), reason: "bug".to_owned() }));
@@ -101,5 +108,7 @@ mod tests {
         assert_eq!(failure_of(1), None);
         small_file::replace(disk.as_ref(), FILE, b"something else").expect("the file can be written");
         assert!(open(1).is_err());
+        assert!(FailureRecord::open(disk.clone(), Incarnation(2), true).is_ok(), "the log was discarded");
+        assert_eq!(failure_of(2), None);
     }
 }
