@@ -50,7 +50,8 @@ fn leader_gives_way_and_recovers<G>(
         let (stuck, healthy) = (&handles[leader], &handles[(leader + 1) % 3]);
         let hanging = hang(stuck, &disks[leader]);
         wait_until("the stall is detected", async || {
-            let _ = write(healthy, "k", "during").await;
+            // This write may time out and still take effect later, so it has its own key.
+            let _ = write(healthy, "during", "v").await;
             is_stalled(stuck, component)
         })
         .await;
