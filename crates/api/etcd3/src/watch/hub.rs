@@ -1,6 +1,7 @@
 //! The watchers of all streams on one network thread.
 //!
-//! One task reads each revision from the change feed once and sends it to the matching watchers.
+//! One task reads each revision from the change feed once and sends it to the matching watchers. The
+//! *feed* holds the recent revisions in memory. Older ones are read from the *history* in the tables.
 //!
 //! Invariants:
 //!
@@ -36,8 +37,8 @@ use crate::{Etcd3State, responses};
 const FEED_REVISIONS: usize = 64;
 /// The number of changes read from the history per acquisition of the store's lock.
 const HISTORY_CHANGES: usize = 256;
-/// A stream is aborted when its queue reaches this multiple of its limit. Only a revision that is delivered
-/// in parts can cause that.
+/// A stream is aborted when its queue reaches this multiple of its limit. Only a revision that is too large
+/// to be read at once can cause that, because a watcher cannot be parked between its parts.
 const QUEUE_OVERFLOW_FACTOR: usize = 16;
 /// The watch ID that means no watcher, or all watchers of a stream.
 const NO_WATCH_ID: i64 = -1;

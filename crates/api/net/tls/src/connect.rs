@@ -23,12 +23,13 @@ use crate::{HandshakeError, PortKind, TlsError, TlsIdentity, TlsSettings, cipher
 /// Performs the TLS handshake on outgoing connections.
 pub struct TlsConnector {
     config: Reloadable<ClientConfig>,
-    names: HandshakeErrorContext,
+    /// The names of the files and settings that error messages mention.
+    error_context: HandshakeErrorContext,
 }
 
 impl fmt::Debug for TlsConnector {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Connector").field("names", &self.names).finish_non_exhaustive()
+        out.debug_struct("Connector").field("error_context", &self.error_context).finish_non_exhaustive()
     }
 }
 
@@ -49,7 +50,7 @@ impl TlsConnector {
             files.extend(settings.trusted_ca_file.clone());
             files.extend(settings.crl_file.clone());
         }
-        let names = HandshakeErrorContext {
+        let error_context = HandshakeErrorContext {
             ca_file: settings
                 .trusted_ca_file
                 .as_ref()
@@ -61,7 +62,7 @@ impl TlsConnector {
         let settings = settings.clone();
         let alpn: Vec<Vec<u8>> = alpn.iter().map(|name| name.to_vec()).collect();
         let make = move || client_config(port, &settings, client_identity.as_ref(), &alpn);
-        Ok(Self { config: Reloadable::new(files, make)?, names })
+        Ok(Self { config: Reloadable::new(files, make)?, error_context })
     }
 
     /// Performs the handshake with the timeout `timeout`. `host` is the server's DNS name or IP address,
@@ -77,7 +78,7 @@ impl TlsConnector {
         let connector = tokio_rustls::TlsConnector::from(self.config.current());
         match tokio::time::timeout(timeout, connector.connect(name, stream)).await {
             Ok(Ok(stream)) => Ok(stream),
-            Ok(Err(error)) => Err(self.names.handshake_error(&error)),
+            Ok(Err(error)) => Err(self.error_context.handshake_error(&error)),
             Err(_) => Err(HandshakeError::Timeout(timeout)),
         }
     }
@@ -88,7 +89,7 @@ impl TlsConnector {
     /// a rejection shows up on the first read.
     #[must_use]
     pub fn explain(&self, error: &io::Error) -> Option<String> {
-        self.names.explain_io(error)
+        self.error_context.explain_io(error)
     }
 }
 
@@ -145,6 +146,7 @@ fn server_verifier(port: PortKind, settings: &TlsSettings) -> Result<Arc<dyn Ser
         });
     };
     let roots = Arc::new(pem::read_root_store(&setting, path)?);
+    // The CA certificates that a server may present as its own certificate, and the revocation lists.
     let exact = load_exact_trust(port, settings, path)?;
     let mut builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
     if settings.crl_file.is_some() {

@@ -31,7 +31,9 @@ pub enum Component {
     StoreWrite,
     /// Reading the store's files.
     StoreRead,
+    /// The stage that applies committed entries.
     Apply,
+    /// The stage that runs Raft.
     LogLoop,
     /// The threads that serve client and peer connections.
     Network,

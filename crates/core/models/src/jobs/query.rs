@@ -1,4 +1,7 @@
 //! Reads of the jobs tables, used by the API layer and by the model itself.
+//!
+//! A *graph* is a workflow, which Colonies also calls a process graph. An *object number* is the model's
+//! internal ID of a process, workflow or other object. A process is *closed* once it has ended.
 
 use std::ops::ControlFlow;
 
@@ -22,10 +25,11 @@ use super::tables::{
 /// The cluster-wide state of the jobs model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobsMeta {
-    /// The server ID with which the cluster was bootstrapped.
+    /// The server owner with which the cluster was bootstrapped.
     pub initial_server: Identity,
-    /// The current server owner.
+    /// The current server owner: the administrator who may add and remove colonies.
     pub server: Identity,
+    /// The random value that makes object IDs specific to this cluster.
     pub salt: Salt,
     /// The most recently allocated object number.
     pub(super) last_number: u64,
@@ -40,6 +44,7 @@ impl JobsMeta {
         self.initial_server != Identity::default()
     }
 
+    /// Returns whether these settings require a periodic clean-up of stale or old objects.
     pub(super) fn needs_sweeps(&self) -> bool {
         let JobsSettings { stale_after_secs, retention_secs, closed_max, .. } = self.settings;
         stale_after_secs > 0 || retention_secs > 0 || closed_max > 0
@@ -57,7 +62,8 @@ pub fn get_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
     tables.get(JOBS_PROCESSES, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// Returns whether the colony and the workflow of a process still exist. If not, it is waiting to be swept.
+/// Returns whether the colony and the workflow of a process still exist. If not, the process is hidden from
+/// clients until a later command removes it.
 pub(super) fn is_visible(tables: &Tables, process: &Process) -> bool {
     colony_exists(tables, process.colony)
         && process.graph.is_none_or(|graph| tables.get(JOBS_GRAPHS, &graph.key()).is_some())
@@ -147,8 +153,8 @@ pub fn attributes(tables: &Tables, process: ObjectNumber) -> Vec<(u8, String, Bo
 pub struct ListFilter {
     pub colony: ObjectNumber,
     pub state: ProcessState,
-    /// If set, selects only entries for which this function returns `tag`. Different strings can have the
-    /// same tag.
+    /// If set, selects only entries for which this function returns `tag`. A tag is a short hash of a field,
+    /// so different values can have the same tag.
     pub tag_of: Option<fn(&ProcessTags) -> u32>,
     pub tag: u32,
     /// Selects only entries whose sort key is at or after this wall clock time, in nanoseconds.

@@ -1,9 +1,9 @@
 //! Verifies that a connection comes from the member that it claims to come from. This module does no I/O.
 //!
 //! Nothing in a handshake is secret: anyone who can reach a peer port can obtain it by requesting the member
-//! list. Each member therefore generates a random token (a *pass*) for every other member at startup, and
-//! sends it after its handshake. A receiver that does not know the token yet asks the member to confirm it,
-//! at the member's address in the member list.
+//! list. Each member therefore generates a random token for every other member after each start, and sends
+//! it after its handshake. A receiver that does not know the token yet asks the member to confirm it, at the
+//! member's address in the member list.
 //!
 //! Invariant: only a process that can respond at a member's address can act as that member. With peer
 //! certificates, TLS authenticates the address; without them, it is only as trustworthy as the network.

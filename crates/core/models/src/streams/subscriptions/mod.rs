@@ -1,5 +1,5 @@
 //! Persistent subscriptions: consumers that share the events of a stream. Each event is delivered to one
-//! consumer at a time, until it is settled.
+//! consumer at a time, until it is *settled*, that is, acknowledged or parked.
 //!
 //! All state is in the log: the consumers, the deliveries and their outcomes. A leader change therefore loses
 //! and repeats nothing. The model does not choose consumers. The API layer, which knows the filters and

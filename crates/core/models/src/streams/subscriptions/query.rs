@@ -64,7 +64,7 @@ pub(super) fn consumer_count(tables: &Tables, subscription: u64) -> usize {
     let (from, to) = (consumer_key(subscription, 0), consumer_key(subscription + 1, 0));
     let mut count = 0;
     tables.scan(SUBSCRIPTIONS_CONSUMERS, &from, Some(&to), &mut |key, _| {
-        // Continuation rows have longer keys.
+        // A value that is too large for one row continues in rows with longer keys, which are not counted.
         count += usize::from(key.len() == from.len());
         ControlFlow::Continue(())
     });
@@ -95,7 +95,8 @@ pub fn waiting(tables: &Tables, subscription: u64, max: usize) -> Vec<(DeliveryP
     matches.map(|(key, waiting)| (decode_position(key), waiting)).collect()
 }
 
-/// Returns the offset of the first event that is not settled.
+/// Returns the offset of the first event that is not settled, that is, neither acknowledged nor parked. The
+/// offset is a revision, or a position if the subscription reads `$all`.
 #[must_use]
 pub fn checkpoint(tables: &Tables, number: u64, subscription: &PersistentSubscription) -> u64 {
     let in_flight = consumers(tables, number).into_iter().flat_map(|(_, consumer)| consumer.in_flight);

@@ -1,4 +1,4 @@
-//! The limits and timeouts of the log loop, and the queue lengths that they bound.
+//! The limits and timeouts of the log loop (the stage that runs Raft), and the queue lengths that they bound.
 
 use quorate_ids::{MemberIdentity, RequestOrigin};
 
@@ -69,7 +69,7 @@ pub struct QueueLengths {
     pub requests_to_send: usize,
     /// Reads that wait for a quorum, in the current round and the next: at most twice `reads_max`.
     pub reads: usize,
-    /// Expiry commands that this leader has yet to propose.
+    /// Commands for deadlines that have passed, such as those of leases, that this leader has yet to propose.
     pub expiries: usize,
     /// Committed entries that are not applied yet, and their size. Only entries that were already in flight
     /// can take these beyond `apply_lag_entries_max` and `apply_lag_bytes_max`.
