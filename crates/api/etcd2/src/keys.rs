@@ -302,6 +302,7 @@ impl Etcd2Thread {
         &self,
         command: &tree::Command,
     ) -> Result<AppliedResult<tree::TreeResult>, Error> {
+        self.check_quota(command)?;
         // Set the initial index before the first change, because the startup task that does so may not have
         // finished.
         if let Some(begin) = self.shared.initial_index_command() {

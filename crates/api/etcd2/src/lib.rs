@@ -23,6 +23,7 @@ mod locks;
 mod members;
 mod params;
 pub mod peer;
+mod quota;
 mod routes;
 pub mod server;
 #[cfg(feature = "settings")]
@@ -82,6 +83,8 @@ pub struct Config {
     pub initial_cluster_token: String,
     /// The maximum size of a request once it is encoded as a command, in bytes.
     pub request_bytes_max: usize,
+    /// The amount of live data, in bytes, at which writes that add data are rejected. 0 means unlimited.
+    pub quota_bytes: u64,
     /// The time that a client may take to send a request.
     pub request_timeout: Duration,
     /// Whether a client without other credentials is authenticated as the user named in its certificate.
@@ -103,6 +106,7 @@ impl Config {
             initial_index: 0,
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
             request_bytes_max: 1536 * 1024,
+            quota_bytes: quota::QUOTA_BYTES_DEFAULT,
             request_timeout: Duration::from_secs(300),
             client_cert_auth: false,
             bodies: BodyBudget::default(),

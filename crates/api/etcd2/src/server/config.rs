@@ -100,6 +100,8 @@ pub struct Config {
     /// The number of past events that the whole cluster retains for watchers. `None` keeps the current value,
     /// which is 1,000 in a new cluster.
     pub history_events: Option<u64>,
+    /// The amount of live data, in bytes, at which writes that add data are rejected. 0 means unlimited.
+    pub quota_bytes: u64,
 }
 
 /// An invalid machine configuration.
@@ -177,6 +179,7 @@ impl Config {
             traces: None,
             forward: false,
             history_events: None,
+            quota_bytes: crate::quota::QUOTA_BYTES_DEFAULT,
         }
     }
 

@@ -28,12 +28,14 @@ pub fn v2_api(
     handle: &MemberHandle,
     validated: &ValidatedConfig,
     history_events: Option<u64>,
+    quota_bytes: u64,
 ) -> Arc<dyn Api> {
     let member = &validated.config.member;
     let config = Config {
         initial_cluster_token: member.initial_cluster_token.clone(),
         request_bytes_max: member.request_bytes_max,
         history_events,
+        quota_bytes,
         client_cert_auth: validated.config.client_tls.client_cert_auth,
         initial_index: V2_INITIAL_INDEX,
         bodies: validated.bodies.clone(),

@@ -78,6 +78,7 @@ impl MachinePorts {
         let config = etcd2::Config {
             forward: config.forward,
             history_events: config.history_events,
+            quota_bytes: config.quota_bytes,
             cors_origins: config.cors.clone(),
             request_bytes_max: server.config.member.request_bytes_max,
             request_timeout: config.read_timeout,

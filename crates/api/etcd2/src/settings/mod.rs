@@ -73,6 +73,7 @@ pub fn machine_config(values: &FlagValues) -> Result<Config, MachineError> {
     config.closed = values.bool("closed");
     config.forward = values.bool("forward");
     config.history_events = Some(values.count("history-window")).filter(|events| *events > 0);
+    config.quota_bytes = values.count("quota-bytes");
     config.read_timeout =
         Duration::from_secs_f64(values.seconds("http-read-timeout").max(READ_TIMEOUT_SECONDS_MIN));
     config.check()?;

@@ -180,6 +180,13 @@ pub const FLAGS: &[Flag] = &[
         "Number of past events that the cluster retains for watchers. 0 keeps the current value, which \
          is 1000 in a new cluster. Not in etcd 0.4.",
     ),
+    flag(
+        "quota-bytes",
+        Count,
+        "2147483648",
+        "Bytes of live data at which writes are rejected until space is freed. 0 means unlimited. Not in \
+         etcd 0.4.",
+    ),
     flag("http-read-timeout", Seconds, "300", "Seconds that a client may take to send a request."),
     flag("http-write-timeout", Seconds, "300", "Seconds that writing a response may take.")
         .ignored("a watch stays open for as long as its client waits"),

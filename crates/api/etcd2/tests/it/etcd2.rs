@@ -685,3 +685,18 @@ async fn body_over_memory_budget_is_rejected_and_accepted_on_retry() {
         assert_eq!(machine.status_and_body("PUT", "/v2/keys/a", &form).await.0, 201);
     }
 }
+
+#[tokio::test]
+async fn directories_count_against_the_quota_and_deletes_free_it() {
+    let config = Config { quota_bytes: 20_000, ..Config::new(Dialect::V2, "machine1") };
+    let machine = TestMember::start_single(config).await;
+    let status = async |method, path: &str, form| machine.status_and_body(method, path, form).await.0;
+    assert_eq!(status("PUT", "/v2/keys/session", "value=v&ttl=600").await, 201);
+    assert_eq!(status("PUT", &format!("/v2/keys{}", "/d".repeat(200)), "dir=true").await, 201);
+    let (rejected, body) = machine.status_and_body("PUT", "/v2/keys/new", "dir=true").await;
+    assert!(rejected == 507 && body.contains("database space exceeded"), "{rejected} {body}");
+    assert_eq!(status("PUT", "/v2/keys/session", "refresh=true&ttl=1&prevExist=true").await, 200);
+    poll_until("the key expires", async || status("GET", "/v2/keys/session", "").await == 404).await;
+    assert_eq!(status("DELETE", "/v2/keys/d?recursive=true", "").await, 200);
+    assert_eq!(status("PUT", "/v2/keys/new", "dir=true").await, 201);
+}

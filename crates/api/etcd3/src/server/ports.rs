@@ -19,9 +19,9 @@ use crate::{self as etcd3, Etcd3Api};
 /// limit.
 const METRICS_RESERVED_CONNECTIONS: usize = 64;
 
-/// Creates the etcd v2 API for a member. The last argument is the size of the watch history, if it is
-/// configured.
-pub type MakeV2Api = fn(&MemberHandle, &validation::ValidatedConfig, Option<u64>) -> Arc<dyn Api>;
+/// Creates the etcd v2 API for a member. The last arguments are the size of the watch history, if it is
+/// configured, and the quota in bytes.
+pub type MakeV2Api = fn(&MemberHandle, &validation::ValidatedConfig, Option<u64>, u64) -> Arc<dyn Api>;
 /// Creates the balsa API for a member. The last argument is the key prefix.
 pub type MakeBalsaApi = fn(&MemberHandle, &validation::ValidatedConfig, &str) -> Arc<dyn Api>;
 
@@ -113,7 +113,12 @@ fn etcd_apis(
     let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
     // These APIs handle only their own paths. The etcd v3 API handles all others.
     if let Some(make) = client_port_apis.v2.filter(|_| validated.config.enable_v2) {
-        apis.push(make(handle, &validated.server, validated.config.v2_history_events));
+        apis.push(make(
+            handle,
+            &validated.server,
+            validated.config.v2_history_events,
+            validated.config.etcd3.quota_bytes,
+        ));
     }
     if let Some((make, prefix)) = client_port_apis.balsa.zip(validated.config.balsa_prefix.as_deref()) {
         // Both etcd and balsa define `/readyz`. List etcd's first so that it takes precedence.

@@ -100,13 +100,13 @@ pub const LEASE_BYTES: u64 = 128;
 /// The data size of an empty store. It is not zero because etcd clients divide by it.
 pub const STORE_BYTES: u64 = 4096;
 
-/// Returns the data size used for the quota and in all size reports: live records, leases and the store's
-/// base size.
+/// Returns the data size used for the quota and in all size reports: live records, leases, the rows of the
+/// tree and the store's base size.
 #[must_use]
 pub fn data_bytes(tables: &Tables) -> u64 {
     let (_, live) = tables.record_bytes();
     let leases = tables.len(LEASES).saturating_mul(LEASE_BYTES);
-    live.saturating_add(leases).saturating_add(STORE_BYTES)
+    live.saturating_add(leases).saturating_add(crate::tree::row_bytes(tables)).saturating_add(STORE_BYTES)
 }
 
 /// The maximum number of active alarms. An alarm may name any member ID, and the quota does not count it.

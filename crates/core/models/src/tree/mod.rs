@@ -48,5 +48,6 @@ pub use result::{
     CompareFailure, Node, TreeAction, TreeError, TreeEvent, TreeImportError, TreeResult, TreeStatistics,
     Value,
 };
+pub(crate) use rows::row_bytes;
 pub use rows::{HISTORY_EVENTS_DEFAULT, current_index, history_window, statistics};
 pub use watch::{FEED_EVENTS_MAX_DEFAULT, Feed, FeedEvent, Watch, WatchId, WatchSet};

@@ -10,7 +10,7 @@ use quorate_store::Tables;
 use super::path::Path;
 use super::result::{TreeAction, TreeStatistics};
 use crate::encoding::bit;
-use crate::tree::tables::TREE_META;
+use crate::tree::tables::{TREE, TREE_DEADLINES, TREE_DIRS, TREE_EVENTS, TREE_META};
 
 /// The default number of events retained in the history, which is the same as in etcd.
 pub const HISTORY_EVENTS_DEFAULT: u64 = 1000;
@@ -285,6 +285,14 @@ pub fn current_index(tables: &Tables) -> TreeIndex {
 #[must_use]
 pub fn history_window(tables: &Tables) -> u64 {
     TreeState::read(tables).window
+}
+
+/// Returns the size of the tree's rows, which the quota counts in addition to the records of its values.
+/// Directories, empty files and events have no records, but their names and paths use memory.
+pub(crate) fn row_bytes(tables: &Tables) -> u64 {
+    const BYTES_PER_ROW: u64 = 64;
+    let bytes_of = |table| tables.row_bytes(table) + BYTES_PER_ROW * tables.len(table);
+    [TREE, TREE_DIRS, TREE_DEADLINES, TREE_EVENTS].into_iter().map(bytes_of).sum()
 }
 
 /// Returns the counts of command outcomes.

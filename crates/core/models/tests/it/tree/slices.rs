@@ -114,3 +114,21 @@ fn deleted_values_are_freed_once_they_leave_the_history() {
     }
     assert_eq!(live(&machine), empty, "no unreferenced record remains");
 }
+
+#[test]
+fn names_count_as_data_until_they_are_deleted() {
+    let mut machine = TreeMachine::new();
+    machine.apply(&Command::SetHistoryWindow { events: 1 });
+    let data_bytes = |machine: &TreeMachine| quorate_models::keys::data_bytes(&machine.store.read());
+    machine.apply(&Command::Set(file("/empty", "")));
+    let before = data_bytes(&machine);
+    machine.apply(&Command::Set(file(&format!("/dir/{}/empty", "n".repeat(10_000)), "")));
+    let filled = data_bytes(&machine);
+    assert!(filled > before + 30_000, "the node, its parent link and the event each hold the name");
+    machine.checkpoint();
+    machine.restart();
+    assert_eq!(data_bytes(&machine), filled);
+    machine.apply(&Command::Delete { path: path_of("/dir"), dir: true, recursive: true });
+    machine.apply(&Command::Set(file("/empty", "")));
+    assert!(data_bytes(&machine) < before + 100, "only the encoding of indexes may differ");
+}
