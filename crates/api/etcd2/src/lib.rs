@@ -174,7 +174,8 @@ impl Etcd2State {
         }
     }
 
-    /// Sets the cluster's history window to `events`, unless it already has that value.
+    /// Sets the cluster's history window to `events`, unless it already has that value. A long history
+    /// shrinks by one bounded step per command.
     async fn set_history_window(self: Arc<Self>, events: u64) {
         while tree::history_window(&self.handle.store().read()) != events {
             let command = tree::encode(&tree::Command::SetHistoryWindow { events });

@@ -38,6 +38,8 @@ use crate::{ApplyCursor, ApplyStep, EntryTimestamps, SLICE_RECORDS_MAX, scans};
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 /// The work after which a command stops expiring and sweeping nodes. It is part of the commands' meaning.
 const COMMAND_WORK_MAX: usize = 4096;
+/// The most events that one command removes to shrink the history. It is part of the command's meaning.
+const TRIMMED_EVENTS_MAX: u64 = 1024;
 
 /// The tree model. It holds only caches, which [`Tree::open`] rebuilds.
 pub struct Tree {
@@ -154,7 +156,8 @@ impl Tree {
                 let nodes_max = if is_due { u64::from(*nodes_max) } else { 0 };
                 self.expire(tables, timestamps, nodes_max, progress, cursor)
             }
-            (Command::SetHistoryWindow { events }, _) => self.set_window(tables, *events, cursor),
+            (Command::SetHistoryWindow { events }, None) => self.set_window(tables, *events, cursor),
+            (Command::SetHistoryWindow { .. }, Some(_)) => self.trim_to_window(tables, cursor),
             (Command::SetInitialIndex { index }, _) => {
                 ApplyStep::Done(self.set_initial_index(tables, *index))
             }
@@ -504,9 +507,17 @@ impl Tree {
                 self.reject(TreeError::HistoryWindow { events, max: HISTORY_EVENTS_MAX }),
             );
         }
-        self.state.window = events;
+        let retained = self.state.index + 1 - self.state.history_start;
+        self.state.window = events.max(retained.saturating_sub(TRIMMED_EVENTS_MAX));
+        self.trim_to_window(tables, cursor)
+    }
+
+    fn trim_to_window(&mut self, tables: &mut Tables, cursor: &mut ApplyCursor) -> ApplyStep<TreeResult> {
         if self.clean_up(tables, &mut self.allowance(0)) {
-            return ApplyStep::Done(TreeResult::HistoryWindow { index: self.index(), events });
+            return ApplyStep::Done(TreeResult::HistoryWindow {
+                index: self.index(),
+                events: self.state.window,
+            });
         }
         TreeProgress::Window.encode(cursor);
         ApplyStep::More

@@ -42,7 +42,8 @@ pub enum Command {
     /// tree's index has advanced, so every member may propose it at startup.
     SetInitialIndex { index: TreeIndex },
     /// Sets the number of events retained in the history, from 1 to [`HISTORY_EVENTS_MAX`]. Shrinking the
-    /// window removes the oldest events.
+    /// window removes the oldest events, but at most 1,024 of them. The result has the window that was
+    /// reached, and the proposer repeats the command until that is `events`.
     SetHistoryWindow { events: u64 },
     /// Imports nodes from another tree with their indexes. Each node must come after its parent directory.
     /// Only a tree that has never changed accepts them. Until [`Command::EndImport`] they are invisible, and

@@ -219,9 +219,9 @@ impl ReferenceTree {
                     let error = TreeError::HistoryWindow { events: *events, max: HISTORY_EVENTS_MAX };
                     return TreeResult::Rejected { index: self.index(), error };
                 }
-                self.window = *events;
+                self.window = (*events).max((self.index + 1 - self.first_index).saturating_sub(1024));
                 self.trim_history();
-                return TreeResult::HistoryWindow { index: self.index(), events: *events };
+                return TreeResult::HistoryWindow { index: self.index(), events: self.window };
             }
             Command::Import { nodes } => {
                 let imported = self.import(nodes, timestamps);

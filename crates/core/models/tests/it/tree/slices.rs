@@ -132,3 +132,21 @@ fn names_count_as_data_until_they_are_deleted() {
     machine.apply(&Command::Set(file("/empty", "")));
     assert!(data_bytes(&machine) < before + 100, "only the encoding of indexes may differ");
 }
+
+#[test]
+fn long_history_shrinks_in_several_commands() {
+    let mut machine = TreeMachine::new();
+    machine.apply(&Command::SetHistoryWindow { events: 5000 });
+    for _ in 0..2100 {
+        machine.apply(&Command::Set(file("/key", "")));
+    }
+    (machine.records_per_slice, machine.restarts) = (100, true);
+    for reached in [1076, 52, 3] {
+        let result = machine.apply(&Command::SetHistoryWindow { events: 3 });
+        assert!(
+            matches!(result, TreeResult::HistoryWindow { events, .. } if events == reached),
+            "{result:?}"
+        );
+        machine.assert_matches_reference();
+    }
+}
