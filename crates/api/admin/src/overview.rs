@@ -15,8 +15,9 @@ use crate::metrics::add;
 /// The state labels, in the order of [`jobs::ColonyCounts`].
 const STATES: [&str; 5] = ["waiting", "running", "successful", "failed", "cancelled"];
 
-/// Returns a registry with the current values, read from this member's local state.
-pub fn summary_metrics(handle: &MemberHandle) -> Registry {
+/// Returns a registry with the current values, read from this member's local state. Those that come from the
+/// tables are omitted while their lock is stuck.
+pub async fn summary_metrics(handle: &MemberHandle) -> Registry {
     let gauges = GaugeRegistry(Registry::new());
     gauges.add_labeled_gauges(
         "quorate_build_info",
@@ -38,10 +39,13 @@ pub fn summary_metrics(handle: &MemberHandle) -> Registry {
         "role",
         roles,
     );
-    let bytes = keys::data_bytes(&handle.store().read());
-    gauges.add_gauge("quorate_store_live_bytes", "Bytes of live data across all models.", bytes);
-    gauges.add_stream_gauges(&handle.store().read());
-    gauges.add_job_gauges(&handle.store().read());
+    let add_table_gauges = |tables: &Tables| {
+        let bytes = keys::data_bytes(tables);
+        gauges.add_gauge("quorate_store_live_bytes", "Bytes of live data across all models.", bytes);
+        gauges.add_stream_gauges(tables);
+        gauges.add_job_gauges(tables);
+    };
+    handle.try_read_tables(add_table_gauges).await;
     gauges.0
 }
 

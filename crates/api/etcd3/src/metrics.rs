@@ -21,6 +21,7 @@ use quorate_member::MemberHandle;
 use quorate_models::{accounts, keys};
 use quorate_net::grpc;
 use quorate_net::listener::Body;
+use quorate_store::Tables;
 
 use self::requests::RequestMetrics;
 use super::errors::Code;
@@ -139,15 +140,18 @@ impl Etcd3Metrics {
     }
 
     /// Returns the metrics of the member and of this API in the Prometheus text format. If both define a
-    /// name, the member's metric is used.
-    pub fn encode_text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
+    /// name, the member's metric is used. Those that come from the tables are omitted while their lock is
+    /// stuck.
+    pub async fn encode_text(&self, handle: &MemberHandle) -> Result<Vec<u8>, prometheus::Error> {
+        let store = handle.try_read_tables(|tables| store_metrics(handle, tables)).await.unwrap_or_default();
+        let summary = quorate_admin::overview::summary_metrics(handle).await;
         self.process.refresh();
         let mut families = handle.metrics().registry.gather();
         let member_names: std::collections::BTreeSet<_> =
             families.iter().map(|family| family.name().to_owned()).collect();
-        let api_families = self.registry.gather().into_iter().chain(store_metrics(handle).gather());
+        let api_families = self.registry.gather().into_iter().chain(store.gather());
         families.extend(api_families.filter(|family| !member_names.contains(family.name())));
-        families.extend(quorate_admin::overview::summary_metrics(handle).gather());
+        families.extend(summary.gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut text = Vec::new();
         TextEncoder::new().encode(&families, &mut text)?;
@@ -210,13 +214,12 @@ fn method_metrics(registry: &Registry, config: &Config) -> Vec<Arc<MethodMetrics
 }
 
 /// Returns a registry with the current values of the store's gauges.
-fn store_metrics(handle: &MemberHandle) -> Registry {
+fn store_metrics(handle: &MemberHandle, tables: &Tables) -> Registry {
     let registry = Registry::new();
     let gauge = |name: &str, help: &str, value: u64| {
         add(&registry, IntGauge::new(name, help)).set(i64::try_from(value).unwrap_or(i64::MAX));
     };
-    let tables = handle.store().read();
-    let live = keys::data_bytes(&tables);
+    let live = keys::data_bytes(tables);
     gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes of live data, as counted by the quota.", live);
     gauge(
         "etcd_mvcc_db_total_size_in_use_in_bytes",
@@ -224,10 +227,10 @@ fn store_metrics(handle: &MemberHandle) -> Registry {
         live,
     );
     gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", tables.len(keys::tables::KEYS));
-    let (current, compacted) = (keys::current_revision(&tables), keys::compacted_revision(&tables));
+    let (current, compacted) = (keys::current_revision(tables), keys::compacted_revision(tables));
     gauge("etcd_debugging_mvcc_current_revision", "The current revision.", current.0);
     gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.", compacted.0);
-    let auth = accounts::users_state(&tables).revision;
+    let auth = accounts::users_state(tables).revision;
     gauge("etcd_debugging_auth_revision", "The auth revision of users and roles.", auth.0);
     gauge(
         "etcd_mvcc_db_open_read_transactions",
@@ -236,7 +239,7 @@ fn store_metrics(handle: &MemberHandle) -> Registry {
     );
     let opts = Opts::new("etcd_debugging_server_alarms", "Active alarms. Each has the value 1.");
     let alarms = add(&registry, IntGaugeVec::new(opts, &["server_id", "alarm_type"]));
-    for (member, alarm) in keys::alarms(&tables) {
+    for (member, alarm) in keys::alarms(tables) {
         alarms.with_label_values(&[format!("{member:x}").as_str(), alarm_name(alarm)]).set(1);
     }
     registry

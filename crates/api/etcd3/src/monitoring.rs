@@ -14,6 +14,8 @@ use serde_json::json;
 
 use super::{Etcd3Api, Etcd3State};
 
+/// The reason of a check that cannot read the alarms.
+const TABLES_LOCKED: &str = "cannot read the alarms: the lock on the tables is not being released";
 /// The checks of `/livez`, in the order in which they are reported.
 const LIVENESS_CHECKS: &[HealthCheck] = &[HealthCheck::SerializableRead];
 /// The checks of `/readyz`, in the order in which they are reported.
@@ -110,7 +112,7 @@ impl Etcd3State {
             "health" => self.serve_health(query).await,
             "livez" => self.run_checks(LIVENESS_CHECKS, subpath, endpoint, query).await,
             "readyz" => self.run_checks(READINESS_CHECKS, subpath, endpoint, query).await,
-            _ => match self.metrics.encode_text(&self.handle) {
+            _ => match self.metrics.encode_text(&self.handle).await {
                 Ok(text) => reply(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text),
                 Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
             },
@@ -129,18 +131,22 @@ impl Etcd3State {
     }
 
     async fn unhealthy_reason(&self, serializable: bool, excluded: &[&str]) -> Option<String> {
-        if let Err(stall) = self.handle.check_progress() {
+        // Liveness probes use the serializable check. As in `/livez`, a stall must not get the member killed.
+        if !serializable && let Err(stall) = self.handle.check_progress() {
             return Some(stall.to_string());
         }
-        let alarms = keys::alarms(&self.handle.store().read());
-        for (_, alarm) in alarms {
+        let alarms = self.handle.try_read_tables(keys::alarms).await;
+        if !serializable && alarms.is_none() {
+            return Some(TABLES_LOCKED.to_owned());
+        }
+        for (_, alarm) in alarms.unwrap_or_default() {
             let name = if alarm == ALARM_NO_SPACE { "NOSPACE" } else { "CORRUPT" };
             if !excluded.contains(&name) {
                 return Some(format!("ALARM {name}"));
             }
         }
         let status = self.handle.status();
-        // Liveness probes use the serializable check, and a restart would clear none of these alarms.
+        // A restart would clear none of these alarms.
         if !serializable
             && let Some(alarm) = local_alarms(&status).find(|alarm| !excluded.contains(&alarm.name))
         {
@@ -168,7 +174,7 @@ impl Etcd3State {
         }
         match check {
             HealthCheck::DataCorruption => {
-                let alarms = keys::alarms(&self.handle.store().read());
+                let alarms = self.handle.try_read_tables(keys::alarms).await.ok_or(TABLES_LOCKED)?;
                 if alarms.iter().any(|(_, alarm)| *alarm == ALARM_CORRUPT) {
                     return Err("alarm activated: CORRUPT".to_owned());
                 }

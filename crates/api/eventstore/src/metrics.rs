@@ -46,7 +46,7 @@ impl CallContext {
     /// Serves `/metrics` without contacting other nodes, because it is needed most when they are unreachable.
     pub(super) async fn metrics_page(&self) -> Result<Response<Body>, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
-        let registry = quorate_admin::overview::summary_metrics(&self.handle);
+        let registry = quorate_admin::overview::summary_metrics(&self.handle).await;
         ProcessMetrics::new(&registry).refresh();
         let subscriptions = metrics(self).await?;
         for (index, (name, help)) in SUBSCRIPTION_METRICS.into_iter().enumerate() {

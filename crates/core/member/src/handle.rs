@@ -23,7 +23,7 @@ use quorate_replica::{
     AppliedResult, LogView, MemberIdentity, MembershipRejection, ProposalResult, ReplicaStatus,
     ReplicationStatistics, RequestError, VisibleState,
 };
-use quorate_store::{BodyError, BodyLocation, Store};
+use quorate_store::{BodyError, BodyLocation, Store, Tables};
 use quorate_tls::TlsConnector;
 use tokio::sync::{broadcast, oneshot, watch};
 
@@ -37,6 +37,9 @@ use crate::watchdog::Stall;
 
 /// How long a read of a corrupt record waits for a peer's copy.
 pub const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long monitoring waits for the tables' lock, and the interval at which it tries to take it.
+const MONITORING_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const MONITORING_LOCK_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of repair outcomes buffered for readers that are waiting for a repair.
 pub(crate) const REPAIR_OUTCOMES_BUFFERED: usize = 512;
 
@@ -164,6 +167,21 @@ impl MemberHandle {
     /// it reads the tables or waits for the log, either of which may block during a stall.
     pub fn check_progress(&self) -> Result<(), Stall> {
         locked(&self.shared.stall).clone().map_or(Ok(()), Err)
+    }
+
+    /// Calls `read` with the tables, without ever blocking the thread. Returns `None` if their lock seems to
+    /// be stuck. This is for health checks and metrics, which are needed most at that time.
+    pub async fn try_read_tables<T>(&self, read: impl FnOnce(&Tables) -> T) -> Option<T> {
+        let deadline = tokio::time::Instant::now() + MONITORING_LOCK_TIMEOUT;
+        loop {
+            if let Some(tables) = self.shared.store.try_read() {
+                return Some(read(&tables));
+            }
+            if self.check_progress().is_err() || tokio::time::Instant::now() >= deadline {
+                return None;
+            }
+            tokio::time::sleep(MONITORING_LOCK_INTERVAL).await;
+        }
     }
 
     /// Returns the members of the cluster as this member knows them. The list may be stale.

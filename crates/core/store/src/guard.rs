@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
 
 use crate::Tables;
 
@@ -71,6 +71,17 @@ impl<'a> TablesReadGuard<'a> {
     pub(crate) fn acquire(lock: &'a RwLock<Tables>) -> Self {
         let held = HeldLock::register(lock);
         Self { tables: lock.read().unwrap_or_else(PoisonError::into_inner), _held: held }
+    }
+
+    #[track_caller]
+    pub(crate) fn try_acquire(lock: &'a RwLock<Tables>) -> Option<Self> {
+        let held = HeldLock::register(lock);
+        let tables = match lock.try_read() {
+            Ok(tables) => tables,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return None,
+        };
+        Some(Self { tables, _held: held })
     }
 }
 

@@ -159,6 +159,13 @@ impl Store {
         TablesReadGuard::acquire(&self.inner.tables)
     }
 
+    /// Like [`Self::read`], but returns `None` instead of waiting for a writer.
+    #[must_use]
+    #[track_caller]
+    pub fn try_read(&self) -> Option<TablesReadGuard<'_>> {
+        TablesReadGuard::try_acquire(&self.inner.tables)
+    }
+
     /// Locks the tables for writing. The apply stage holds the lock for one slice of a command.
     ///
     /// # Panics

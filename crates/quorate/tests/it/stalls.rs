@@ -53,7 +53,7 @@ async fn every_api_reports_a_hung_disk() {
     let (handle, etcd) = (server.handle(), server.client_addrs()[0]);
     let checks = [
         (etcd, "/readyz"),
-        (etcd, "/health?serializable=true"),
+        (etcd, "/health"),
         (server.api_addrs("balsa")[0], "/readyz"),
         (server.api_addrs("listen-etcd2-urls")[0], "/health"),
         (server.api_addrs("eventstore-port")[0], "/health/live"),
@@ -71,6 +71,7 @@ async fn every_api_reports_a_hung_disk() {
     }
     assert_eq!(get(server.api_addrs("port")[0], "/health").0, 503);
     assert_eq!(get(etcd, "/livez").0, 200);
+    assert_eq!(get(etcd, "/health?serializable=true").0, 200);
     assert!(get(etcd, "/metrics").1.contains("quorate_stalled{component=\"store_write\"} 1"));
 
     drop(hanging);

@@ -50,7 +50,9 @@ pub(super) fn etcd_ports(
     let mut http = ports(&validated.server.listen_http, tls, &clients);
     http.iter_mut().for_each(|port| port.request_filter = Some(RequestFilter::Web));
     let mut metrics = ports(&validated.server.listen_metrics, tls, &monitoring);
-    metrics.iter_mut().for_each(|port| port.reserved_connections = METRICS_RESERVED_CONNECTIONS);
+    for port in &mut metrics {
+        (port.reserved_connections, port.is_monitoring) = (METRICS_RESERVED_CONNECTIONS, true);
+    }
     config.ports.extend(http.into_iter().chain(metrics));
     config.ports.iter_mut().for_each(|port| port.web = Some(validated.config.clients.web.clone()));
     let additional = AdditionalPorts::add(&validated.server, tls, &mut config)?;

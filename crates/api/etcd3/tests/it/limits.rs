@@ -281,3 +281,44 @@ async fn metrics_used_by_etcd_dashboards_are_exported() {
     assert!(value("etcd_network_client_grpc_received_bytes_total").is_some_and(|bytes| bytes > 0.0));
     assert!(!text.contains("\ngo_"), "no Go runtime metrics are exported");
 }
+
+#[test]
+fn monitoring_port_responds_while_the_lock_on_the_tables_is_stuck() {
+    use quorate_net::listener::{ApiSet, ListenConfig, ListenPort, serve};
+    use std::io::{Read as _, Write as _};
+    let send = |addr, path: &str| {
+        let mut connection = std::net::TcpStream::connect(addr).expect("the port is open");
+        connection.set_read_timeout(Some(6 * TIMEOUT)).expect("the timeout is valid");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+        connection.write_all(request.as_bytes()).expect("the request can be sent");
+        let mut response = String::new();
+        connection.read_to_string(&mut response).expect("the member responds");
+        response
+    };
+    let member = quorate_member::start(quorate_member::Config::new("a")).expect("the member starts");
+    let handle = member.handle();
+    // The quota's task reads the tables as soon as the only network thread starts, and blocks it.
+    let config = quorate_api_etcd3::Config { quota_bytes: 1 << 30, ..Default::default() };
+    let api = quorate_api_etcd3::Etcd3Api::new(handle.clone(), config);
+    let monitoring = ApiSet::of(api.monitoring_api());
+    let mut listen = ListenConfig::new(vec![([127, 0, 0, 1], 0).into()], &ApiSet::of(api));
+    listen.net_threads = 1;
+    listen.ports.push(ListenPort { apis: monitoring, is_monitoring: true, ..listen.ports[0].clone() });
+    let stuck = handle.store().write();
+    let listener = serve(listen).expect("ports are available");
+    let addr = listener.addrs()[1];
+    let [metrics, liveness, health] = std::thread::scope(|scope| {
+        let requests = ["/metrics", "/health?serializable=true", "/health"]
+            .map(|path| scope.spawn(move || send(addr, path)));
+        requests.map(|request| request.join().expect("the request succeeds"))
+    });
+    drop(stuck);
+    assert!(
+        metrics.contains("quorate_stalled{") && !metrics.contains("quorate_store_live_bytes"),
+        "{metrics}"
+    );
+    assert!(liveness.starts_with("HTTP/1.1 200"), "{liveness}");
+    assert!(health.starts_with("HTTP/1.1 503"), "{health}");
+    listener.stop();
+    member.stop();
+}

@@ -41,6 +41,9 @@ pub struct ListenPort {
     /// The number of connections allowed beyond [`ListenConfig::connections_max`], so that operators can
     /// reach a member whose clients have exhausted the limit.
     pub reserved_connections: usize,
+    /// Whether the port is served by the monitoring thread, which responds even if client requests block all
+    /// network threads. Its APIs must never block.
+    pub is_monitoring: bool,
 }
 
 impl ListenPort {
@@ -56,6 +59,7 @@ impl ListenPort {
             required_hosts: None,
             raw_protocol: None,
             reserved_connections: 0,
+            is_monitoring: false,
         }
     }
 }

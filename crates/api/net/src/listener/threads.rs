@@ -1,4 +1,4 @@
-//! The accept thread and the network threads.
+//! The accept thread, the network threads and the monitoring thread.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -111,7 +111,8 @@ impl RunningListener {
         let mut event_loops = Vec::with_capacity(count);
         for number in 0..count {
             let (sender, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
-            let net = NetThread { config: Arc::clone(&config), stopping: stopping.clone() };
+            let net =
+                NetThread { config: Arc::clone(&config), stopping: stopping.clone(), is_monitoring: false };
             let runtime = runtime()?;
             event_loops.push(config.event_loops.watch(runtime.handle()));
             let thread = std::thread::Builder::new().name(format!("quorate-net-{number}"));
@@ -120,7 +121,11 @@ impl RunningListener {
                 .push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
             queues.push(sender);
         }
+        let has_monitoring_port = ports.iter().any(|bound| bound.port.is_monitoring);
+        let monitoring_queue =
+            has_monitoring_port.then(|| listener.start_monitoring_thread(&config)).transpose()?;
         let acceptor = Arc::new(ConnectionAcceptor {
+            monitoring_queue,
             connections,
             log_limiter: Arc::clone(&config.log_limiter),
             queues: queues.into(),
@@ -133,6 +138,17 @@ impl RunningListener {
         let run = with_current_subscriber(move || acceptor.run(&runtime, ports, stopping));
         listener.threads.push(thread.spawn(run)?);
         Ok(listener)
+    }
+
+    /// Starts the thread for the monitoring ports, and returns its queue.
+    fn start_monitoring_thread(&mut self, config: &Arc<ListenConfig>) -> io::Result<ConnectionQueue> {
+        let (queue, accepted) = mpsc::channel(QUEUED_CONNECTIONS_MAX);
+        let net =
+            NetThread { config: Arc::clone(config), stopping: self.stop.subscribe(), is_monitoring: true };
+        let runtime = runtime()?;
+        let thread = std::thread::Builder::new().name("quorate-monitor".to_owned());
+        self.threads.push(thread.spawn(with_current_subscriber(move || net.run(&runtime, accepted)))?);
+        Ok(queue)
     }
 
     /// Returns the bound address of each of [`ListenConfig::ports`], in the same order.
@@ -195,10 +211,14 @@ fn runtime() -> io::Result<tokio::runtime::Runtime> {
 struct NetThread {
     config: Arc<ListenConfig>,
     stopping: watch::Receiver<bool>,
+    /// The monitoring thread runs neither stages nor the tasks of other APIs, because they can block.
+    is_monitoring: bool,
 }
 
 /// A permit that counts a connection as open until it is dropped.
 type ConnectionSlot = Permit;
+/// The queue through which a thread receives connections.
+type ConnectionQueue = mpsc::Sender<(AcceptedConnection, ConnectionSlot)>;
 
 impl NetThread {
     fn run(
@@ -206,11 +226,13 @@ impl NetThread {
         runtime: &tokio::runtime::Runtime,
         mut accepted: mpsc::Receiver<(AcceptedConnection, ConnectionSlot)>,
     ) {
-        enable_inline_stages();
+        if !self.is_monitoring {
+            enable_inline_stages();
+        }
         runtime.block_on(async {
             let mut handlers = ThreadApiCache::new(ShutdownSignal::new(self.stopping.clone()));
             // Create the handlers now, so that the APIs' background tasks start before the first request.
-            for port in &self.config.ports {
+            for port in self.config.ports.iter().filter(|port| port.is_monitoring == self.is_monitoring) {
                 handlers.get_or_create(&port.apis);
             }
             let mut tasks = tokio::task::JoinSet::new();
@@ -304,7 +326,8 @@ struct AcceptingPort {
 /// Accepts connections on all ports and distributes them to the network threads.
 struct ConnectionAcceptor {
     connections: FairPool,
-    queues: Box<[mpsc::Sender<(AcceptedConnection, ConnectionSlot)>]>,
+    monitoring_queue: Option<ConnectionQueue>,
+    queues: Box<[ConnectionQueue]>,
     /// The thread behind each of `queues`.
     event_loops: Box<[Arc<WatchedEventLoop>]>,
     next: AtomicUsize,
@@ -396,6 +419,11 @@ impl ConnectionAcceptor {
             return;
         };
         let mut pending = (AcceptedConnection::Socket(socket, peer, Arc::clone(&port.port)), slot);
+        if let Some(queue) = self.monitoring_queue.as_ref().filter(|_| port.port.is_monitoring) {
+            // This fails only during shutdown.
+            let _ = queue.send(pending).await;
+            return;
+        }
         while let Some(returned) = self.try_enqueue(pending) {
             if let Some(stall) = self.stall_of_all_threads() {
                 tokio::spawn(reject_during_stall(returned.0, returned.1, stall));
