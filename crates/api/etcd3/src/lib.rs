@@ -242,6 +242,7 @@ impl Api for Etcd3Api {
 }
 
 /// The API's state on one network thread.
+#[derive(Clone)]
 struct Etcd3Thread {
     shared: Arc<Etcd3State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,

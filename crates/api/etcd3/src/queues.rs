@@ -4,7 +4,8 @@
 //! Invariants:
 //!
 //! - An entry's position is its key's create revision, so the queue order is the log order.
-//! - An entry is removed when its lease ends or its client stops waiting.
+//! - An entry is removed when its lease ends or its client stops waiting, even if it stops before the entry's
+//!   proposal is applied. The exception is described at `Cleanup::DeleteUnlessFirst`.
 //! - Earlier entries can only disappear, so the local tables show when an entry is first, even without a
 //!   leader. A linearizable read then confirms that the entry itself still exists.
 
@@ -17,11 +18,12 @@ use quorate_models::keys::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, KeyMeta, KeyValue, KeysResult, Op, OpResult,
     Put, RangeEnd, RangeQuery, SortOrder, SortTarget, Txn,
 };
+use quorate_net::fairness;
 use quorate_replica::RequestError;
 
 use super::Etcd3State;
 use super::access::CallContext;
-use super::errors::Status;
+use super::errors::{STOPPED, Status};
 use super::key_waiters::SEPARATOR;
 use super::kv::unexpected_result;
 
@@ -89,24 +91,48 @@ pub(super) struct QueueEntry {
     pub(super) revision: Revision,
     /// The existing version of the key, if the lease already had an entry.
     pub(super) existing: Option<KeyValue>,
-    is_kept: bool,
+    name: QueueName,
+    cleanup: Cleanup,
+}
+
+/// What dropping a queue entry does to its key.
+enum Cleanup {
+    Keep,
+    Delete,
+    /// The call ended before it received the entry that it created. If the entry is first in the queue, it
+    /// stays, as after a lost response: the client may have retried with the same lease and been told that it
+    /// holds the lock, and deleting the key would admit a second holder.
+    DeleteUnlessFirst,
 }
 
 impl QueueEntry {
     /// Keeps the entry until its owner deletes it or its lease ends.
     pub(super) fn keep(mut self) {
-        self.is_kept = true;
+        self.cleanup = Cleanup::Keep;
+    }
+
+    /// Returns the comparison that holds if no earlier entry is in the queue.
+    fn is_first_compare(&self) -> Compare {
+        let (key, end) = (self.name.prefix(), RangeEnd::for_prefix(&self.name.prefix));
+        let target = CompareTarget::Create(super::responses::wire_revision(self.created) - 1);
+        Compare { key, end, op: CompareOp::Greater, target }
     }
 }
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        if self.is_kept {
-            return;
-        }
+        let delete = txn_if_created_at(&self.key, self.created, delete_op(&self.key));
+        let delete_txn = Command::Txn(match self.cleanup {
+            Cleanup::Keep => return,
+            Cleanup::Delete => delete,
+            Cleanup::DeleteUnlessFirst => Txn {
+                compare: vec![self.is_first_compare()],
+                success: Vec::new(),
+                failure: vec![Op::Txn(Box::new(delete))],
+            },
+        });
         let shared = Arc::clone(&self.shared);
-        let delete_txn = Command::Txn(txn_if_created_at(&self.key, self.created, delete_op(&self.key)));
         runtime.spawn(async move {
             // Try only once. If the delete fails, the entry ends with its lease.
             if let Err(error) = shared.propose_internal(&delete_txn).await {
@@ -147,6 +173,17 @@ impl CallContext<'_> {
         lease: i64,
         value: Bytes,
     ) -> Result<QueueEntry, Status> {
+        // A proposal cannot be canceled. The task outlives this call, and drops an entry that nobody awaits.
+        let (thread, head, name) = (self.thread.clone(), self.head.clone(), name.clone());
+        let task = fairness::spawn(async move {
+            CallContext { thread: &thread, head: &head }.propose_entry(name, lease, value).await
+        });
+        let mut entry = task.await.map_err(|_| STOPPED)??;
+        entry.cleanup = Cleanup::Delete;
+        Ok(entry)
+    }
+
+    async fn propose_entry(&self, name: QueueName, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
         let key = name.key(lease);
         let get = Op::Range(RangeQuery::point(key.clone()));
         let put = Op::Put(Put::new(key.clone(), value, lease));
@@ -158,7 +195,8 @@ impl CallContext<'_> {
         };
         let created = existing.as_ref().map_or(reply.revision, |kv| kv.meta.create_revision);
         let shared = Arc::clone(&self.shared);
-        Ok(QueueEntry { shared, key, created, revision: reply.revision, existing, is_kept: false })
+        let cleanup = if existing.is_some() { Cleanup::Keep } else { Cleanup::DeleteUnlessFirst };
+        Ok(QueueEntry { shared, key, created, revision: reply.revision, existing, name, cleanup })
     }
 
     /// Waits until the entry is first in the queue. Returns the store's revision, or `None` if the entry was

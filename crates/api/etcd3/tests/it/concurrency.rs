@@ -127,9 +127,23 @@ async fn canceled_waiter_leaves_the_queue() {
     await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
     let second = spawn_lock(&cluster, b).await;
     wait_for_queue(&cluster, 2).await;
-    // The key is readable before the lock call learns its result. Results are delivered in log order.
-    grant_lease(&cluster, 60).await;
     second.abort();
+    assert_eq!(wait_for_queue(&cluster, 1).await, [format!("q/{a:x}")]);
+}
+
+#[tokio::test]
+async fn call_that_ends_during_its_proposal_leaves_the_queue() {
+    let cluster = Cluster::start().await;
+    let (a, b) = (grant_lease(&cluster, 60).await, grant_lease(&cluster, 60).await);
+    await_lock(spawn_lock(&cluster, a).await).await.expect("the lock is acquired");
+    let mut client = LockClient::new(cluster.channel().await);
+    let hanging = cluster.disk.block_syncs("wal");
+    let mut request = tonic::Request::new(lock::LockRequest { name: "q".into(), lease: b });
+    request.set_timeout(Duration::from_millis(300));
+    client.lock(request).await.expect_err("the proposal cannot be committed");
+    drop(hanging);
+    // This follows the proposal in the log.
+    grant_lease(&cluster, 60).await;
     assert_eq!(wait_for_queue(&cluster, 1).await, [format!("q/{a:x}")]);
 }
 

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api_etcd3::{Config, Etcd3Api};
-use quorate_member::{RunningMember, start};
+use quorate_member::{MemoryDisk, RunningMember, start};
 use quorate_net::listener::{ApiSet, ListenConfig, RunningListener, serve};
 use tonic::transport::{Channel, Endpoint};
 
@@ -29,6 +29,7 @@ struct Cluster {
     running: Option<RunningMember>,
     listener: Option<RunningListener>,
     addr: SocketAddr,
+    disk: MemoryDisk,
 }
 
 impl Cluster {
@@ -42,7 +43,10 @@ impl Cluster {
         let mut listen = ListenConfig::new(vec![SocketAddr::from(([127, 0, 0, 1], 0))], &apis);
         listen.stop_timeout = Duration::from_millis(100);
         configure(&mut api_config, &mut listen);
+        let disk = MemoryDisk::new();
         let member = quorate_member::Config {
+            memory_disk: Some(disk.clone()),
+            reserve_bytes: 0,
             heartbeat_interval: Duration::from_millis(10),
             election_timeout: Duration::from_millis(100),
             ..quorate_member::Config::new("a")
@@ -52,7 +56,7 @@ impl Cluster {
         apis.replace(vec![Arc::new(Etcd3Api::new(running.handle(), api_config))]);
         let listener = serve(listen).expect("a port is available");
         let addr = listener.addrs()[0];
-        Self { running: Some(running), listener: Some(listener), addr }
+        Self { running: Some(running), listener: Some(listener), addr, disk }
     }
 
     async fn channel(&self) -> Channel {
