@@ -9,7 +9,7 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use crate::{BodyLocation, TableId, Tables};
@@ -135,7 +135,7 @@ struct LimitCrossed(WorkKind);
 pub(crate) struct Meter {
     is_running: bool,
     budget: StepBudget,
-    counts_reads: AtomicBool,
+    counts_reads: bool,
     amounts: [AtomicU64; 4],
     cold_bodies: Mutex<Vec<BodyLocation>>,
     missing_leaves: Mutex<Vec<BodyLocation>>,
@@ -143,13 +143,12 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub(crate) fn start(&mut self, budget: StepBudget) {
-        *self =
-            Self { is_running: true, budget, counts_reads: budget.counts_reads.into(), ..Self::default() };
+        *self = Self { is_running: true, budget, counts_reads: budget.counts_reads, ..Self::default() };
     }
 
     pub(crate) fn stop(&mut self) {
         self.is_running = false;
-        self.counts_reads = false.into();
+        self.counts_reads = false;
     }
 
     fn add(&self, kind: WorkKind, amount: u64) {
@@ -162,12 +161,8 @@ impl Meter {
         }
     }
 
-    fn counts_reads(&self) -> bool {
-        self.counts_reads.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn count_row_read(&self, table: TableId, bytes: usize) {
-        if self.counts_reads() && self.budget.counted_tables[usize::from(table.0)] {
+        if self.counts_reads && self.budget.counted_tables[usize::from(table.0)] {
             self.add(WorkKind::RowsRead, 1);
             self.add(WorkKind::BytesRead, bytes as u64);
         }
@@ -181,7 +176,7 @@ impl Meter {
     }
 
     pub(crate) fn count_body_read(&self, at: BodyLocation) {
-        if self.counts_reads() {
+        if self.counts_reads {
             self.add(WorkKind::BytesRead, at.len.into());
         }
     }
@@ -193,13 +188,13 @@ impl Meter {
     }
 
     pub(crate) fn record_cold_body(&self, at: BodyLocation) {
-        if self.counts_reads() {
+        if self.counts_reads {
             self.cold_bodies.lock().unwrap_or_else(PoisonError::into_inner).push(at);
         }
     }
 
     pub(crate) fn record_missing_leaf(&self, at: BodyLocation) {
-        if self.counts_reads() {
+        if self.counts_reads {
             self.missing_leaves.lock().unwrap_or_else(PoisonError::into_inner).push(at);
         }
     }
@@ -250,7 +245,7 @@ impl Tables {
     /// same on all members. Charged reads are ignored wherever real ones are, and outside a step this does
     /// nothing.
     pub fn charge(&self, work: Work) {
-        if self.meter.counts_reads() {
+        if self.meter.counts_reads {
             self.meter.add(WorkKind::RowsRead, work.rows_read);
             self.meter.add(WorkKind::BytesRead, work.bytes_read);
         }
@@ -258,19 +253,5 @@ impl Tables {
             self.meter.add(WorkKind::RowsWritten, work.rows_written);
             self.meter.add(WorkKind::BytesWritten, work.bytes_written);
         }
-    }
-
-    /// Runs `read` without counting its reads. This is for reads whose number differs between members, for
-    /// example because it depends on what is cached. The caller must bound them, or [`Self::charge`] an upper
-    /// bound beforehand.
-    pub fn without_counting_reads<T>(&self, read: impl FnOnce() -> T) -> T {
-        // Outside a step, other threads share the meter, and it must not be written.
-        if !self.meter.counts_reads() {
-            return read();
-        }
-        self.meter.counts_reads.store(false, Ordering::Relaxed);
-        let value = read();
-        self.meter.counts_reads.store(true, Ordering::Relaxed);
-        value
     }
 }
