@@ -2,11 +2,12 @@
 //!
 //! A command is *valid* if an API or the leader could propose it. A [`Sequence`] draws such commands at
 //! random, with extreme sizes, counts, times and numbers. It reads the tables, so that most commands succeed.
-//! The [`worst_cases()`] build the large states that random draws do not reach. A [`Machine`] applies both and
-//! measures each command. This crate's tests check the measurements, and `quorate-bench isolation` reports them.
+//! The [`worst_cases()`] build the large states that random draws do not reach. A [`Machine`] applies both
+//! and measures each command. This crate's tests check the measurements, and `quorate-bench isolation`
+//! reports them.
 //!
-//! Invariant: every command has a generator. `generators` matches on the commands without a wildcard, so a new
-//! command or model does not compile until it has one.
+//! Invariant: every command has a generator. `generators` matches on the commands without a wildcard, so a
+//! new command or model does not compile until it has one.
 
 mod cost;
 mod draw;

@@ -313,7 +313,7 @@ impl Draw<'_> {
             2 => ImportedObject::Location(Location { colony, name }, document),
             3 => {
                 let stats = DurationStats { min: time, max: time, sum: self.number(u64::MAX) };
-                let calls = self.number(u64::MAX);
+                let calls = u64::from(self.number_u32());
                 let row = Function {
                     colony,
                     executor: name,

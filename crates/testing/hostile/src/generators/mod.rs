@@ -37,8 +37,8 @@ pub(crate) struct Transfers {
     upload: Option<streams::OpenUpload>,
 }
 
-/// Defines a model's `GENERATORS` and `kind_by_pattern` from rows of `Name, weight, pattern => generator;`. The patterns
-/// form a `match` on `$subject` without a wildcard, and each needs a generator.
+/// Defines a model's `GENERATORS` and `kind_by_pattern` from rows of `Name, weight, pattern => generator;`.
+/// The patterns form a `match` on `$subject` without a wildcard, and each needs a generator.
 macro_rules! generators {
     ($model:literal, $wrap:expr, $subject:ty; $($name:ident, $weight:literal, $pattern:pat => $generate:expr;)+) => {
         pub(super) const GENERATORS: &[super::Generator] = &[$(super::Generator {
