@@ -7,7 +7,7 @@ use quorate::{Config, Server};
 use quorate_hostile::{process_cpu_time, thread_cpu_time};
 use quorate_ids::LogIndex;
 use quorate_models::keys::{self, Keys, Put};
-use quorate_models::{ApplyCursor, ChangeFeeds, Command, EntryTimestamps as _, Models};
+use quorate_models::{ApplyCursor, ChangeFeeds, Command, EntryTimestamps, Models};
 use quorate_store::Store;
 
 const SHARE_AIM_PERCENT: f64 = 5.0;
