@@ -100,7 +100,7 @@ impl ResponseStream<'_> {
     pub(super) async fn observe(&self, request: &pb::LeaderRequest) -> Result<(), Status> {
         let (call, name) = (&self.call, QueueName::new(&request.name));
         call.read_index_with_retry().await?;
-        let subscription = call.key_waiters.subscribe(name.prefix());
+        let subscription = call.key_waiters.subscribe(&name.prefix());
         let mut last_sent = Revision::ZERO;
         loop {
             let change = subscription.next_change();

@@ -210,7 +210,7 @@ impl CallContext<'_> {
         while let Some(predecessor) = self.read_range(&name.predecessor_query(entry.created)).await?.kvs.pop()
         {
             waited = true;
-            let subscription = self.key_waiters.subscribe(predecessor.key.clone());
+            let subscription = self.key_waiters.subscribe(&predecessor.key);
             loop {
                 let change = subscription.next_change();
                 let current = self.key_meta(&predecessor.key).await?.1;
