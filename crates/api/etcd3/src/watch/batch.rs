@@ -44,11 +44,11 @@ impl EventBatch {
         &mut self,
         handle: &MemberHandle,
         revision: &RevisionEvents,
-        matches: Vec<(WatchId, usize, bool)>,
+        matches: &[(WatchId, usize, bool)],
     ) -> Result<(), Status> {
         let encoded = encode::events(handle, revision).await?;
         let (part, mut indexes) = (self.events.len(), BTreeMap::new());
-        for &(_, index, prev_kv) in &matches {
+        for &(_, index, prev_kv) in matches {
             let Entry::Vacant(vacant) = indexes.entry((index, prev_kv)) else { continue };
             let previous = if prev_kv {
                 encode::previous(handle, &revision.events()[index]).await?
@@ -63,7 +63,7 @@ impl EventBatch {
             ));
         }
         self.deliveries
-            .extend(matches.into_iter().map(|(watch, index, prev_kv)| (watch, indexes[&(index, prev_kv)])));
+            .extend(matches.iter().map(|&(watch, index, prev_kv)| (watch, indexes[&(index, prev_kv)])));
         Ok(())
     }
 

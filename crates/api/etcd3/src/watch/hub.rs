@@ -13,6 +13,7 @@
 //! - Progress up to a revision is reported only after all events up to it are queued.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -20,9 +21,9 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_models::AuthRevision;
 use quorate_models::keys::watch::{
-    BATCH_BYTES_MAX, RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher,
+    BATCH_BYTES_MAX, FAN_OUT_MAX, RevisionEvents, WatchId, WatchMatches, WatchSet, Watcher,
 };
-use quorate_models::keys::{KeyEvent, KeysError, RangeEnd, history_slice};
+use quorate_models::keys::{HistoryResume, KeyEvent, KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
 use quorate_net::listener::BodySender;
 use quorate_replica::VisibleState;
@@ -110,11 +111,21 @@ enum WatcherSlot {
     Parked(Box<(Watcher, WatchTarget)>),
 }
 
+/// Where a batch of events begins and ends.
+#[derive(Clone, Copy)]
+struct BatchBounds {
+    /// Whether earlier parts of the first revision have been sent. A watcher that was parked now would
+    /// receive them again.
+    continues_revision: bool,
+    /// The last revision that is complete after this batch.
+    reached: Revision,
+}
+
 impl WatchHub {
     /// Spawns this thread's task on the current runtime.
     pub fn start(shared: &Arc<Etcd3State>) -> Arc<Self> {
         let state = HubState {
-            set: WatchSet::new(shared.handle.feed().next_revision()),
+            set: WatchSet::with_seed(shared.handle.feed().next_revision(), RandomState::new().hash_one(0)),
             targets: HashMap::new(),
             streams: HashMap::new(),
             next_stream: 0,
@@ -368,7 +379,8 @@ impl WatchHub {
             }
             match feed.since(from, FEED_REVISIONS) {
                 Ok(revisions) if revisions.is_empty() => return false,
-                Ok(revisions) => {
+                Ok(mut revisions) => {
+                    revisions.truncate(state.set.batch_len(revisions.iter().map(Arc::as_ref)));
                     let deliver = |revision: Arc<RevisionEvents>| (state.set.deliver(&revision), revision);
                     let mut bytes = 0;
                     let fits = |revision: &Arc<RevisionEvents>| {
@@ -385,7 +397,11 @@ impl WatchHub {
                 }
             }
         };
-        self.send(batch.iter().map(|(matches, revision)| (&**revision, matches)), reached).await;
+        self.send(
+            batch.iter().map(|(matches, revision)| (&**revision, matches)),
+            BatchBounds { reached, continues_revision: false },
+        )
+        .await;
         true
     }
 
@@ -395,15 +411,22 @@ impl WatchHub {
         let store = self.shared.handle.store();
         // The pin keeps the changes' values readable until they are sent.
         let _pin = store.pin();
-        let (revisions, matches, reached) = {
+        let (revisions, matches, bounds) = {
             let mut state = self.lock();
             let Some(from) = state.set.oldest_unsynced_position() else { return false };
             let to = Revision(state.set.next_revision().0 - 1);
             let mut next = from;
             match history_slice(&store.read(), &mut next, to, HISTORY_CHANGES) {
-                Ok(revisions) => {
+                Ok(mut revisions) => {
+                    let len = state.set.batch_len(&revisions);
+                    if let Some(deferred) = revisions.get(len) {
+                        next = HistoryResume::from(deferred.revision);
+                        revisions.truncate(len);
+                    }
                     let matches = state.set.catch_up(from, &revisions, next);
-                    (revisions, matches, Revision(next.revision().0 - 1))
+                    let reached = Revision(next.revision().0 - 1);
+                    let continues_revision = from != HistoryResume::from(from.revision());
+                    (revisions, matches, BatchBounds { reached, continues_revision })
                 }
                 Err(KeysError::Compacted { oldest, .. }) => {
                     self.cancel_compacted(&mut state, oldest);
@@ -415,7 +438,7 @@ impl WatchHub {
                 }
             }
         };
-        self.send(revisions.iter().zip(&matches), reached).await;
+        self.send(revisions.iter().zip(&matches), bounds).await;
         true
     }
 
@@ -440,40 +463,52 @@ impl WatchHub {
     async fn send<'a>(
         &self,
         matched: impl Iterator<Item = (&'a RevisionEvents, &'a WatchMatches)>,
-        reached: Revision,
+        bounds: BatchBounds,
     ) {
         let mut batch = EventBatch::default();
-        let mut in_parts = false;
         for (revision, matches) in matched {
-            in_parts |= !revision.complete;
-            if matches.is_empty() {
-                continue;
-            }
-            let recipients: Vec<_> = {
-                let state = self.lock();
-                let with_options =
-                    |(watch, indexes)| Some((watch, state.targets.get(&watch)?.prev_kv, indexes));
-                let watchers = matches.by_watcher().filter_map(with_options);
-                watchers
-                    .flat_map(|(watch, prev_kv, indexes)| {
-                        Iterator::map(indexes, move |index| (watch, index, prev_kv))
-                    })
-                    .collect()
-            };
-            if let Err(status) = batch.add(&self.shared.handle, revision, recipients).await {
-                tracing::error!(revision = %revision.revision, error = %status.message, "cannot read the events of a revision");
-                self.fail_streams(matches, &status);
+            let mut watchers = matches.by_watcher();
+            loop {
+                let mut recipients = Vec::new();
+                let mut work = 0;
+                {
+                    let state = self.lock();
+                    while work <= FAN_OUT_MAX
+                        && let Some((watch, indexes)) = watchers.next()
+                    {
+                        work += matches.examined_events(watch);
+                        if let Some(target) = state.targets.get(&watch) {
+                            recipients.extend(indexes.map(|index| (watch, index, target.prev_kv)));
+                        }
+                    }
+                }
+                if !recipients.is_empty()
+                    && let Err(status) = batch.add(&self.shared.handle, revision, &recipients).await
+                {
+                    tracing::error!(revision = %revision.revision, error = %status.message, "cannot read the events of a revision");
+                    self.fail_streams(&recipients, &status);
+                }
+                if work <= FAN_OUT_MAX {
+                    break;
+                }
+                // Such a revision is alone in its batch, so each watcher still gets all of its events at once.
+                self.distribute(std::mem::take(&mut batch), bounds);
+                tokio::task::yield_now().await;
             }
         }
+        self.distribute(batch, bounds);
+    }
+
+    fn distribute(&self, batch: EventBatch, bounds: BatchBounds) {
         if batch.is_empty() {
             return;
         }
-        let header = self.header(reached);
+        let header = self.header(bounds.reached);
         let mut state = self.lock();
         self.reauthorize(&mut state);
         let mut sent = WatchSendTotals::default();
         batch.distribute(&header, |watch, events| {
-            self.enqueue(&mut state, watch, events, in_parts, &mut sent)
+            self.enqueue(&mut state, watch, events, bounds.continues_revision, &mut sent)
         });
         self.shared.metrics.record_watch_sent(&sent);
     }
@@ -483,7 +518,7 @@ impl WatchHub {
         state: &mut HubState,
         watch: WatchId,
         events: &mut WatcherEvents,
-        in_parts: bool,
+        continues_revision: bool,
         sent: &mut WatchSendTotals,
     ) {
         // The watcher may have been canceled in the meantime.
@@ -491,7 +526,7 @@ impl WatchHub {
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };
         let queued = stream.outgoing.queued_bytes();
         let queue_bytes_max = self.shared.config.watch_queue_bytes_max;
-        if queued >= queue_bytes_max && !in_parts {
+        if queued >= queue_bytes_max && !continues_revision {
             let target = *target;
             state.targets.remove(&watch);
             let Some(mut watcher) = state.set.remove(watch) else { return };
@@ -517,10 +552,10 @@ impl WatchHub {
 
     /// Ends the streams of watchers whose events cannot be read. Their clients know their last revision and
     /// can resume from it.
-    fn fail_streams(&self, matches: &WatchMatches, status: &Status) {
+    fn fail_streams(&self, recipients: &[(WatchId, usize, bool)], status: &Status) {
         let state = self.lock();
-        for (watch, _) in matches.by_watcher() {
-            let stream = state.targets.get(&watch).and_then(|target| state.streams.get(&target.stream));
+        for (watch, ..) in recipients {
+            let stream = state.targets.get(watch).and_then(|target| state.streams.get(&target.stream));
             if let Some(stream) = stream {
                 stream.outgoing.finish(grpc::trailers(status));
             }

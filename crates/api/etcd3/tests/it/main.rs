@@ -14,6 +14,7 @@ mod takeover;
 mod tls;
 mod txns;
 mod users;
+mod watch_limits;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

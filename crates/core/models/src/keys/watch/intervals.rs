@@ -7,19 +7,20 @@
 //! - A node's `max_end` is the greatest end in its subtree.
 //! - Every node has at least one watcher.
 //!
-//! Priorities are derived from a counter, so the same sequence of operations yields the same tree.
+//! Priorities are derived from a seeded counter. A client that knew them could order its ranges so that the
+//! tree becomes a list, and the recursion would overflow the stack.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::set::WatchId;
 use crate::keys::command::RangeEnd;
 
-#[derive(Default)]
 pub(super) struct IntervalTree {
     root: Subtree,
-    inserted: u64,
+    counter: u64,
 }
 
 type Subtree = Option<Box<IntervalNode>>;
@@ -30,7 +31,7 @@ struct IntervalNode {
     priority: u64,
     left: Subtree,
     right: Subtree,
-    watchers: Vec<WatchId>,
+    watchers: BTreeSet<WatchId>,
 }
 
 /// The exclusive end of a range. The derived ordering matches key order.
@@ -59,15 +60,26 @@ fn priority(counter: u64) -> u64 {
 }
 
 impl IntervalTree {
+    pub(super) fn new(seed: u64) -> Self {
+        Self { root: None, counter: seed }
+    }
+
     pub(super) fn add(&mut self, start: &Bytes, end: &RangeEnd, id: WatchId) {
         let range = (start.clone(), IntervalEnd::from_range_end(end));
         let (below, exact, above) = split(self.root.take(), &range);
         let mut node = exact.unwrap_or_else(|| {
-            self.inserted += 1;
-            let (max_end, priority) = (range.1.clone(), priority(self.inserted));
-            Box::new(IntervalNode { range, max_end, priority, left: None, right: None, watchers: Vec::new() })
+            self.counter = self.counter.wrapping_add(1);
+            let (max_end, priority) = (range.1.clone(), priority(self.counter));
+            Box::new(IntervalNode {
+                range,
+                max_end,
+                priority,
+                left: None,
+                right: None,
+                watchers: BTreeSet::new(),
+            })
         });
-        node.watchers.push(id);
+        node.watchers.insert(id);
         self.root = join(join(below, Some(node)), above);
     }
 
@@ -75,21 +87,18 @@ impl IntervalTree {
     pub(super) fn remove(&mut self, start: &Bytes, end: &RangeEnd, id: WatchId) -> bool {
         let (below, mut exact, above) =
             split(self.root.take(), &(start.clone(), IntervalEnd::from_range_end(end)));
-        let removed = exact.as_mut().and_then(|node| {
-            let index = node.watchers.iter().position(|watcher| *watcher == id)?;
-            Some(node.watchers.swap_remove(index))
-        });
+        let removed = exact.as_mut().is_some_and(|node| node.watchers.remove(&id));
         self.root = join(join(below, exact.filter(|node| !node.watchers.is_empty())), above);
-        removed.is_some()
+        removed
     }
 
     /// Calls `visit` with the watchers of each range that contains `key`.
-    pub(super) fn visit_covering(&self, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
+    pub(super) fn visit_covering(&self, key: &[u8], visit: &mut dyn FnMut(&BTreeSet<WatchId>)) {
         visit_covering(&self.root, key, visit);
     }
 }
 
-fn visit_covering(tree: &Subtree, key: &[u8], visit: &mut dyn FnMut(&[WatchId])) {
+fn visit_covering(tree: &Subtree, key: &[u8], visit: &mut dyn FnMut(&BTreeSet<WatchId>)) {
     let Some(node) = tree.as_ref().filter(|node| node.max_end.is_above(key)) else { return };
     visit_covering(&node.left, key, visit);
     let (start, end) = &node.range;

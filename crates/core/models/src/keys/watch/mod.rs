@@ -9,8 +9,10 @@
 
 mod feed;
 mod intervals;
+mod matches;
 mod set;
 
 pub use feed::{BATCH_BYTES_MAX, KeysFeed, REVISION_EVENTS_BYTES_MAX, RevisionEvents};
 pub(super) use feed::{REVISION_LOADED_BYTES_MAX, event_bytes};
-pub use set::{WatchId, WatchMatches, WatchSet, Watcher};
+pub use matches::{FAN_OUT_MAX, WatchMatches};
+pub use set::{WatchId, WatchSet, Watcher};

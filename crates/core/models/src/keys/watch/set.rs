@@ -16,6 +16,7 @@ use quorate_ids::Revision;
 
 use super::feed::RevisionEvents;
 use super::intervals::IntervalTree;
+use super::matches::{FAN_OUT_MAX, WatchMatches};
 use crate::keys::command::RangeEnd;
 use crate::keys::history::HistoryResume;
 use crate::keys::result::{EventKind, KeyEvent};
@@ -40,7 +41,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    fn accepts(&self, kind: EventKind) -> bool {
+    pub(super) fn accepts(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
             EventKind::Delete => !self.no_delete,
@@ -64,7 +65,7 @@ struct PartialRevision {
 /// A set of watchers, indexed by the keys that they watch.
 pub struct WatchSet {
     watchers: BTreeMap<WatchId, WatcherState>,
-    exact: BTreeMap<Bytes, Vec<WatchId>>,
+    exact: BTreeMap<Bytes, BTreeSet<WatchId>>,
     ranges: IntervalTree,
     unsynced: BTreeSet<(Revision, WatchId)>,
     next_revision: Revision,
@@ -72,36 +73,22 @@ pub struct WatchSet {
     partial_revision: Option<PartialRevision>,
 }
 
-/// The watchers to which each event of a revision must be delivered.
-#[derive(Debug, Default)]
-pub struct WatchMatches {
-    /// Pairs of watcher and event index, sorted so that each watcher's events are adjacent and in order.
-    pairs: Vec<(WatchId, u32)>,
-}
-
-impl WatchMatches {
-    /// Yields each watcher once, with the indexes of its events in [`RevisionEvents::events`].
-    pub fn by_watcher(&self) -> impl Iterator<Item = (WatchId, impl Iterator<Item = usize> + '_)> {
-        self.pairs
-            .chunk_by(|(a, _), (b, _)| a == b)
-            .map(|pairs| (pairs[0].0, pairs.iter().map(|(_, event)| *event as usize)))
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.pairs.is_empty()
-    }
-}
-
 impl WatchSet {
     /// Creates an empty set. `next_revision` is the feed's next revision, the first that the caller will
     /// deliver.
     #[must_use]
     pub fn new(next_revision: Revision) -> Self {
+        Self::with_seed(next_revision, 0)
+    }
+
+    /// Creates an empty set for the watchers of clients, who must not be able to guess `seed`. It determines
+    /// the shape of an index, but no result.
+    #[must_use]
+    pub fn with_seed(next_revision: Revision, seed: u64) -> Self {
         Self {
             watchers: BTreeMap::new(),
             exact: BTreeMap::new(),
-            ranges: IntervalTree::default(),
+            ranges: IntervalTree::new(seed),
             unsynced: BTreeSet::new(),
             next_revision,
             next_id: 0,
@@ -133,7 +120,7 @@ impl WatchSet {
             watcher.next_revision = self.next_revision;
         }
         match &watcher.end {
-            RangeEnd::Single => self.exact.entry(watcher.key.clone()).or_default().push(id),
+            RangeEnd::Single => _ = self.exact.entry(watcher.key.clone()).or_default().insert(id),
             _ => self.ranges.add(&watcher.key, &watcher.end, id),
         }
         let synced = watcher.next_revision >= self.next_revision;
@@ -160,7 +147,7 @@ impl WatchSet {
         }
         let was_indexed = if watcher.end == RangeEnd::Single {
             let ids = self.exact.get_mut(&watcher.key).expect("every watcher is indexed");
-            ids.retain(|other| *other != id);
+            ids.remove(&id);
             if ids.is_empty() {
                 self.exact.remove(&watcher.key);
             }
@@ -289,30 +276,53 @@ impl WatchSet {
         cancelled
     }
 
+    /// Returns how many of the first `revisions` to deliver together: at least one, and more only while their
+    /// events concern at most [`FAN_OUT_MAX`] watchers in total.
+    #[must_use]
+    pub fn batch_len<'a>(&self, revisions: impl IntoIterator<Item = &'a RevisionEvents>) -> usize {
+        let mut fan_out = 0;
+        revisions.into_iter().take_while(|events| self.add_fan_out(events, &mut fan_out)).count().max(1)
+    }
+
+    /// Adds the number of watchers of each event to `fan_out`. Stops and returns `false` beyond the limit.
+    fn add_fan_out(&self, events: &RevisionEvents, fan_out: &mut usize) -> bool {
+        events.events().iter().all(|event| {
+            self.watchers_of(event, &mut |ids| *fan_out += ids.len());
+            *fan_out <= FAN_OUT_MAX
+        })
+    }
+
     fn match_events(
         &self,
         events: &RevisionEvents,
         is_eligible: impl Fn(WatchId, &WatcherState) -> bool,
     ) -> WatchMatches {
+        if !self.add_fan_out(events, &mut 0) {
+            let eligible = self.watchers.iter().filter(|(id, state)| is_eligible(**id, state));
+            return WatchMatches::from_ranges(
+                events.events(),
+                eligible.map(|(id, state)| (*id, &state.watcher)),
+            );
+        }
         let mut pairs = Vec::new();
         for (index, event) in events.events().iter().enumerate() {
-            let index = u32::try_from(index).expect("a revision has fewer than 2^32 changes");
-            self.watchers_of(event, &mut |id| {
-                let state = &self.watchers[&id];
-                if state.watcher.accepts(event.kind) && is_eligible(id, state) {
-                    pairs.push((id, index));
+            self.watchers_of(event, &mut |ids| {
+                for id in ids {
+                    let state = &self.watchers[id];
+                    if state.watcher.accepts(event.kind) && is_eligible(*id, state) {
+                        pairs.push((*id, index));
+                    }
                 }
             });
         }
-        pairs.sort_unstable();
-        WatchMatches { pairs }
+        WatchMatches::from_pairs(pairs)
     }
 
-    fn watchers_of(&self, event: &KeyEvent, visit: &mut dyn FnMut(WatchId)) {
+    fn watchers_of(&self, event: &KeyEvent, visit: &mut dyn FnMut(&BTreeSet<WatchId>)) {
         let key = &event.kv.key;
         if let Some(ids) = self.exact.get(key) {
-            ids.iter().for_each(|id| visit(*id));
+            visit(ids);
         }
-        self.ranges.visit_covering(key, &mut |ids| ids.iter().for_each(|id| visit(*id)));
+        self.ranges.visit_covering(key, visit);
     }
 }
