@@ -211,6 +211,8 @@ async fn unary(
     if let Some(trace) = &mut metrics.trace {
         trace.record_request(&message);
     }
+    let may_wait = matches!(method, Method::Lock | Method::Campaign);
+    let _reservation = may_wait.then(|| call.shared.open_calls.reserve_call(message.len())).transpose()?;
     let _slow_guard = slow::SlowRequestGuard::new(call, method, &message);
     let started_at = std::time::Instant::now();
     let result = call.unary(method, message).await;

@@ -30,6 +30,7 @@ mod methods;
 mod metrics;
 pub mod migrate;
 mod monitoring;
+mod open_calls;
 mod queues;
 mod quota;
 mod ranges;
@@ -110,6 +111,12 @@ pub struct Config {
     /// The memory budget for responses across all clients, in bytes. A request that would exceed it is
     /// rejected.
     pub response_bytes_max: usize,
+    /// The memory budget for watchers, streams and waiting locks and campaigns across all clients, in bytes.
+    /// Further ones are rejected.
+    pub open_calls_bytes_max: usize,
+    /// The memory budget for queued watch events across all clients, in bytes. A watcher whose events do not
+    /// fit receives them later, from the history.
+    pub watch_events_bytes_max: usize,
     /// The memory budget for partially received requests.
     pub bodies: BodyBudget,
     /// The authentication settings.
@@ -134,6 +141,8 @@ impl Default for Config {
             traces: None,
             json_gateway: true,
             response_bytes_max: 256 << 20,
+            open_calls_bytes_max: 512 << 20,
+            watch_events_bytes_max: 256 << 20,
             bodies: BodyBudget::default(),
             access: AccessConfig::default(),
         }
@@ -163,6 +172,8 @@ struct Etcd3State {
     alarms: alarms::AlarmCache,
     lease_ids: AtomicU64,
     response_budget: MemoryBudget,
+    open_calls: open_calls::OpenCallBudget,
+    watch_event_budget: MemoryBudget,
     gateway: gateway::Gateway,
     /// Limits snapshots to one at a time, because each holds memory for every key.
     snapshot_permits: tokio::sync::Semaphore,
@@ -182,6 +193,8 @@ impl Etcd3Api {
         let shared = Etcd3State {
             handle,
             access,
+            open_calls: open_calls::OpenCallBudget::new(config.open_calls_bytes_max),
+            watch_event_budget: MemoryBudget::new(config.watch_events_bytes_max),
             config,
             metrics,
             alarms: alarms::AlarmCache::default(),

@@ -10,7 +10,7 @@ use quorate_etcd3_wire::{etcdserverpb as pb, health, v3electionpb};
 use quorate_models::keys::RangeQuery;
 use quorate_net::fairness;
 use quorate_net::grpc::{self, MessageReader};
-use quorate_net::listener::{Body, BodySender, RequestBody, body_channel};
+use quorate_net::listener::{Body, BodySender, MemoryReservation, RequestBody, body_channel};
 
 use super::Etcd3Thread;
 use super::access::CallContext;
@@ -25,6 +25,12 @@ enum StreamRequest {
     Observe(v3electionpb::LeaderRequest),
     Snapshot(pb::SnapshotRequest),
     Range(RangeQuery),
+}
+
+/// A request with the memory that is reserved for it until its call ends.
+struct OpenStream {
+    request: StreamRequest,
+    reservation: MemoryReservation,
 }
 
 /// A call whose streaming response has started.
@@ -62,13 +68,14 @@ pub(super) async fn serve(
     messages: MessageReader<RequestBody>,
     mut metrics: CallMetrics,
 ) -> Response<Body> {
-    let stream_request =
+    let OpenStream { request: stream_request, reservation } =
         match read_request(&CallContext { thread: &thread, head: &head }, method, messages, &metrics).await {
-            Ok(stream_request) => stream_request,
+            Ok(open_stream) => open_stream,
             Err(status) => return metrics.reject(&status),
         };
     let (outgoing, body) = body_channel();
     fairness::spawn(async move {
+        let _reservation = reservation;
         let call = CallContext { thread: &thread, head: &head };
         let stream = ResponseStream { call, outgoing: &outgoing, metrics: &metrics };
         let result = match stream_request {
@@ -92,13 +99,15 @@ async fn read_request(
     method: Method,
     mut messages: MessageReader<RequestBody>,
     metrics: &CallMetrics,
-) -> Result<StreamRequest, Status> {
+) -> Result<OpenStream, Status> {
     if method == Method::LeaseKeepAlive {
-        return Ok(StreamRequest::KeepAlives(messages));
+        let reservation = call.shared.open_calls.reserve_call(0)?;
+        return Ok(OpenStream { request: StreamRequest::KeepAlives(messages), reservation });
     }
     let message = messages.single_message().await?;
     metrics.record_received(message.len());
-    match method {
+    let reservation = call.shared.open_calls.reserve_call(message.len())?;
+    let request = match method {
         Method::HealthWatch => Ok(StreamRequest::Health(grpc::decode(message)?)),
         Method::Observe if call.handle().status().is_learner => Err(NOT_SUPPORTED_FOR_LEARNER),
         Method::Observe => Ok(StreamRequest::Observe(grpc::decode(message)?)),
@@ -107,5 +116,6 @@ async fn read_request(
             call.prepare_range_stream(grpc::decode(message)?).await.map(StreamRequest::Range)
         }
         _ => Err(not_supported(method.entry().path)),
-    }
+    }?;
+    Ok(OpenStream { request, reservation })
 }

@@ -69,6 +69,14 @@ pub fn from_json(descriptor: MessageDescriptor, json: &[u8]) -> Result<DynamicMe
         .map_err(|error| invalid_json(&error))
 }
 
+/// Moves the rest of a buffer to a new allocation after a message of `consumed` bytes has been taken from it,
+/// so that an idle stream does not keep a large one. It copies no more than was consumed.
+pub fn detach_rest(buffer: &mut BytesMut, consumed: usize) {
+    if buffer.len() <= consumed {
+        *buffer = BytesMut::from(&buffer[..]);
+    }
+}
+
 fn invalid_json(error: &serde_json::Error) -> Status {
     Status::with(Code::InvalidArgument, error.to_string())
 }
@@ -166,6 +174,7 @@ impl JsonRequestReader {
         }
         let message = from_json(self.descriptor.clone(), &self.buffer[..end])?;
         self.buffer.advance(end);
+        detach_rest(&mut self.buffer, end);
         self.scanned = Default::default();
         Ok(Some(grpc::framed(&message)))
     }

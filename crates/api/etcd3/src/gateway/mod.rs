@@ -266,7 +266,9 @@ impl ResponseReader {
             return Ok(None);
         }
         self.buffer.advance(grpc::PREFIX_BYTES);
-        Ok(Some(ResponseMessage { message: self.buffer.split_to(len).freeze(), reservation }))
+        let message = self.buffer.split_to(len).freeze();
+        json::detach_rest(&mut self.buffer, len);
+        Ok(Some(ResponseMessage { message, reservation }))
     }
 }
 

@@ -10,9 +10,22 @@ use quorate_etcd3_wire::etcdserverpb as pb;
 use quorate_ids::Revision;
 use quorate_member::MemberHandle;
 use quorate_models::keys::watch::{RevisionEvents, WatchId};
+use quorate_net::fairness::ClientId;
+use quorate_net::listener::MemoryBudget;
 
 use super::encode::{self, EncodedEvent};
 use crate::errors::Status;
+
+/// The approximate memory of a queued message without its events.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
+
+/// What watchers with the same events must have in common to share their messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct MessageOptions {
+    pub watch_id: i64,
+    pub fragment_bytes: Option<usize>,
+    pub client: ClientId,
+}
 
 /// The encoded events of several revisions, and the watchers that receive each of them.
 #[derive(Default)]
@@ -28,8 +41,7 @@ pub struct EventBatch {
 pub struct WatcherEvents {
     header: pb::ResponseHeader,
     revisions: Vec<(Revision, Vec<EncodedEvent>)>,
-    /// The watch ID and fragment size for which `messages` were encoded.
-    encoded_for: Option<(i64, Option<usize>)>,
+    encoded_for: Option<MessageOptions>,
     messages: Vec<Bytes>,
 }
 
@@ -99,11 +111,19 @@ impl WatcherEvents {
         self.revisions.iter().map(|(_, events)| events.len() as u64).sum()
     }
 
-    /// Returns the framed messages for a watcher; see [`encode::messages`].
-    pub fn messages(&mut self, watch_id: i64, fragment_bytes: Option<usize>) -> &[Bytes] {
-        if self.encoded_for.replace((watch_id, fragment_bytes)) != self.encoded_for {
-            self.messages = encode::messages(&self.header, watch_id, &self.revisions, fragment_bytes);
+    /// Returns the framed messages for a watcher; see [`encode::messages`]. They are reserved in `budget` until
+    /// all of their recipients have consumed them. Returns `None` if they do not fit.
+    pub fn messages(&mut self, options: MessageOptions, budget: &MemoryBudget) -> Option<&[Bytes]> {
+        if self.encoded_for != Some(options) {
+            let events = self.revisions.iter().flat_map(|(_, events)| events);
+            let bytes = MESSAGE_OVERHEAD_BYTES + events.map(EncodedEvent::encoded_len).sum::<usize>();
+            let reservation = budget.reserve_for(options.client, bytes).ok()?;
+            self.messages =
+                encode::messages(&self.header, options.watch_id, &self.revisions, options.fragment_bytes);
+            let last = self.messages.pop().map(|last| reservation.attach_to_last(last));
+            self.messages.extend(last);
+            self.encoded_for = Some(options);
         }
-        &self.messages
+        Some(&self.messages)
     }
 }

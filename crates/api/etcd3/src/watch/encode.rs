@@ -38,7 +38,7 @@ impl EncodedEvent {
     }
 
     /// Returns the encoded length, including the field's tag and length prefix.
-    fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         1 + encoded_len_varint(self.len() as u64) + self.len()
     }
 }

@@ -6,7 +6,8 @@
 //! Invariants:
 //!
 //! - If a stream's client falls behind, its watchers are *parked*: they retain only the next revision that
-//!   they need. Once the client has drained its queue, they resume from that revision in the history.
+//!   they need. Once the client has drained its queue, they resume from that revision in the history. The
+//!   same happens if their events do not fit in the client's share of the memory budget.
 //! - Watchers are removed or parked only between revisions, so no event is lost or duplicated.
 //! - A watcher never receives an event that its user may no longer read. Whenever users or roles have
 //!   changed, permissions are checked again after the events are read and before they are queued.
@@ -25,11 +26,11 @@ use quorate_models::keys::watch::{
 };
 use quorate_models::keys::{HistoryResume, KeyEvent, KeysError, RangeEnd, history_slice};
 use quorate_net::grpc;
-use quorate_net::listener::BodySender;
+use quorate_net::listener::{BodySender, MemoryReservation};
 use quorate_replica::VisibleState;
 use tokio::sync::Notify;
 
-use super::batch::{EventBatch, WatcherEvents};
+use super::batch::{EventBatch, MessageOptions, WatcherEvents};
 use crate::errors::{PERMISSION_DENIED, Status, WATCH_DUPLICATE_ID};
 use crate::metrics::WatchSendTotals;
 use crate::{Etcd3State, responses};
@@ -62,6 +63,7 @@ pub struct CreateWatcher {
     pub watch_id: i64,
     pub progress_notify: bool,
     pub fragment: bool,
+    pub reservation: MemoryReservation,
 }
 
 /// The watchers of one network thread.
@@ -101,6 +103,11 @@ struct WatchStream {
     /// The stream's watchers, by the watch ID that the client sees.
     watchers: BTreeMap<i64, WatcherSlot>,
     permissions: BTreeMap<i64, WatchPermission>,
+    watcher_reservations: BTreeMap<i64, MemoryReservation>,
+    /// The memory of the stream itself. Its client is also charged for the queued events.
+    reservation: MemoryReservation,
+    /// Whether a watcher is parked because of the memory budget.
+    lacks_memory: bool,
     next_watch_id: i64,
     parked: Arc<Notify>,
 }
@@ -143,7 +150,12 @@ impl WatchHub {
     }
 
     /// Registers a stream. `parked` is notified when one of its watchers is parked.
-    pub fn open(&self, outgoing: Arc<BodySender>, parked: Arc<Notify>) -> StreamId {
+    pub fn open(
+        &self,
+        outgoing: Arc<BodySender>,
+        parked: Arc<Notify>,
+        reservation: MemoryReservation,
+    ) -> StreamId {
         let mut state = self.lock();
         let id = state.next_stream;
         state.next_stream += 1;
@@ -151,6 +163,9 @@ impl WatchHub {
             outgoing,
             watchers: BTreeMap::new(),
             permissions: BTreeMap::new(),
+            watcher_reservations: BTreeMap::new(),
+            reservation,
+            lacks_memory: false,
             next_watch_id: 0,
             parked,
         };
@@ -256,6 +271,7 @@ impl WatchHub {
         let watch = state.set.add(watcher);
         state.targets.insert(watch, target);
         stream.watchers.insert(watch_id, WatcherSlot::Active(watch));
+        stream.watcher_reservations.insert(watch_id, create.reservation);
         if let Some(permission) = create.permission {
             stream.permissions.insert(watch_id, permission);
         }
@@ -277,6 +293,7 @@ impl WatchHub {
         let Some(stream) = state.streams.get_mut(&id) else { return };
         let Some(slot) = stream.watchers.remove(&watch_id) else { return };
         stream.permissions.remove(&watch_id);
+        stream.watcher_reservations.remove(&watch_id);
         self.remove_watcher(&mut state.set, &mut state.targets, slot);
         self.shared.metrics.watchers.dec();
         let response = pb::WatchResponse { watch_id, canceled: true, cancel_reason, ..Default::default() };
@@ -317,11 +334,16 @@ impl WatchHub {
         self.wake.notify_one();
     }
 
+    pub fn lacks_memory(&self, id: StreamId) -> bool {
+        self.lock().streams.get(&id).is_some_and(|stream| stream.lacks_memory)
+    }
+
     /// Resumes the stream's parked watchers.
     pub fn resume(&self, id: StreamId) {
         let mut state = self.lock();
         let state = &mut *state;
         let Some(stream) = state.streams.get_mut(&id) else { return };
+        stream.lacks_memory = false;
         for slot in stream.watchers.values_mut() {
             if let WatcherSlot::Parked(parked) = slot {
                 let (watcher, target) = (**parked).clone();
@@ -448,6 +470,7 @@ impl WatchHub {
             let Some(stream) = state.streams.get_mut(&target.stream) else { continue };
             stream.watchers.remove(&target.watch_id);
             stream.permissions.remove(&target.watch_id);
+            stream.watcher_reservations.remove(&target.watch_id);
             self.shared.metrics.watchers.dec();
             let response = pb::WatchResponse {
                 watch_id: target.watch_id,
@@ -524,25 +547,33 @@ impl WatchHub {
         // The watcher may have been canceled in the meantime.
         let Some(target) = state.targets.get_mut(&watch) else { return };
         let Some(stream) = state.streams.get_mut(&target.stream) else { return };
-        let queued = stream.outgoing.queued_bytes();
-        let queue_bytes_max = self.shared.config.watch_queue_bytes_max;
-        if queued >= queue_bytes_max && !continues_revision {
+        let config = &self.shared.config;
+        let factor = if continues_revision { QUEUE_OVERFLOW_FACTOR } else { 1 };
+        let has_capacity =
+            stream.outgoing.queued_bytes() < config.watch_queue_bytes_max.saturating_mul(factor);
+        let options = MessageOptions {
+            watch_id: target.watch_id,
+            fragment_bytes: target.fragment.then(|| config.message_bytes_max()),
+            client: stream.reservation.client(),
+        };
+        let messages =
+            if has_capacity { events.messages(options, &self.shared.watch_event_budget) } else { None };
+        let Some(messages) = messages else {
+            if continues_revision {
+                return stream.outgoing.abort("the client is not reading its events".to_owned());
+            }
             let target = *target;
             state.targets.remove(&watch);
             let Some(mut watcher) = state.set.remove(watch) else { return };
             watcher.next_revision = events.first_revision();
             stream.watchers.insert(target.watch_id, WatcherSlot::Parked(Box::new((watcher, target))));
+            stream.lacks_memory |= has_capacity;
             stream.parked.notify_one();
             self.shared.metrics.slow_watchers.inc();
             return;
-        }
-        if queued >= queue_bytes_max.saturating_mul(QUEUE_OVERFLOW_FACTOR) {
-            stream.outgoing.abort("the client is not reading its events".to_owned());
-            return;
-        }
+        };
         target.was_sent = true;
-        let fragment_bytes = target.fragment.then(|| self.shared.config.message_bytes_max());
-        for message in events.messages(target.watch_id, fragment_bytes) {
+        for message in messages {
             sent.messages += 1;
             sent.bytes += message.len() as u64;
             stream.outgoing.push(message.clone());

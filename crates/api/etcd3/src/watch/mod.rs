@@ -33,20 +33,26 @@ pub use hub::WatchHub;
 
 /// A stream that requires a leader ends after this many consecutive checks without one.
 const LEADERLESS_CHECKS_MAX: u32 = 3;
+/// The delay before watchers whose events did not fit in the memory budget try again.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Serves one watch stream.
 pub fn serve(
     thread: Arc<Etcd3Thread>,
     head: Parts,
     messages: MessageReader<RequestBody>,
-    metrics: CallMetrics,
+    mut metrics: CallMetrics,
     needs_leader: bool,
 ) -> Response<Body> {
+    let reservation = match thread.shared.open_calls.reserve_call(0) {
+        Ok(reservation) => reservation,
+        Err(status) => return metrics.reject(&status),
+    };
     let (outgoing, body) = body_channel();
     let outgoing = Arc::new(outgoing);
     fairness::spawn(async move {
         let parked = Arc::new(Notify::new());
-        let stream = thread.watch_hub.open(Arc::clone(&outgoing), Arc::clone(&parked));
+        let stream = thread.watch_hub.open(Arc::clone(&outgoing), Arc::clone(&parked), reservation);
         let mut task = WatchStreamTask { thread, head, outgoing, messages, metrics, stream };
         let Err(status) = task.run(needs_leader, &parked).await;
         task.thread.watch_hub.close(task.stream);
@@ -94,7 +100,9 @@ impl WatchStreamTask {
                         continue;
                     };
                     self.metrics.record_received(message.len());
-                    self.handle_request(grpc::decode(message)?).await;
+                    // Copy the request, so that a watcher's keys do not keep a larger buffer alive.
+                    let request = grpc::decode(bytes::Bytes::copy_from_slice(&message))?;
+                    self.handle_request(request, message.len()).await;
                 }
                 drained = self.outgoing.wait_until_below(queue_bytes_max), if !has_capacity => {
                     if !drained {
@@ -112,6 +120,9 @@ impl WatchStreamTask {
                     if !drained {
                         return Err(CANCELED);
                     }
+                    if self.thread.watch_hub.lacks_memory(self.stream) {
+                        tokio::time::sleep(MEMORY_RETRY_INTERVAL).await;
+                    }
                     self.thread.watch_hub.resume(self.stream);
                 }
                 _ = leader_check.tick(), if needs_leader => {
@@ -125,10 +136,10 @@ impl WatchStreamTask {
         }
     }
 
-    async fn handle_request(&mut self, request: pb::WatchRequest) {
+    async fn handle_request(&mut self, request: pb::WatchRequest, request_bytes: usize) {
         use pb::watch_request::RequestUnion;
         match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create).await,
+            Some(RequestUnion::CreateRequest(create)) => self.create(create, request_bytes).await,
             Some(RequestUnion::CancelRequest(cancel)) => {
                 self.thread.watch_hub.cancel(self.stream, cancel.watch_id)
             }
@@ -140,7 +151,7 @@ impl WatchStreamTask {
 
     /// Creates a watch. A rejection is a response on the stream, with a message that clients act on. The
     /// other watches continue.
-    async fn create(&mut self, request: pb::WatchCreateRequest) {
+    async fn create(&mut self, request: pb::WatchCreateRequest, request_bytes: usize) {
         let watcher = match to_watcher(&request) {
             Ok(watcher) => watcher,
             Err(reason) => return self.thread.watch_hub.reject(self.stream, reason),
@@ -151,13 +162,18 @@ impl WatchStreamTask {
                 self.thread.watch_hub.reject(self.stream, WATCH_EMPTY_RANGE)
             }
             Ok(caller) => {
+                let reservation = match self.thread.shared.open_calls.reserve_watcher(request_bytes) {
+                    Ok(reservation) => reservation,
+                    Err(status) => return self.thread.watch_hub.reject(self.stream, &status.message),
+                };
                 let permission = caller.map(|caller| WatchPermission {
                     user: caller.name,
                     key: watcher.key.clone(),
                     end: watcher.end.clone(),
                 });
                 let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
-                let create = CreateWatcher { permission, watcher, watch_id, progress_notify, fragment };
+                let create =
+                    CreateWatcher { permission, watcher, watch_id, progress_notify, fragment, reservation };
                 self.thread.watch_hub.create(self.stream, create);
             }
             Err(status) => self.thread.watch_hub.reject(self.stream, &status.to_rpc_error_string()),

@@ -89,3 +89,48 @@ async fn slow_watcher_receives_the_parts_of_a_revision_once() {
     }
     assert_eq!(received, vec![keys; 3]);
 }
+
+#[tokio::test]
+async fn watchers_beyond_the_memory_budget_are_rejected_until_others_end() {
+    let cluster = Cluster::start_with(|config, _| config.open_calls_bytes_max = 100_000).await;
+    let large = pb::WatchCreateRequest { key: vec![b'k'; 60_000].into(), ..Default::default() };
+    let mut stream = open(cluster.channel().await, vec![large.clone(); 2]).await;
+    assert!(!next(&mut stream).await.canceled);
+    let rejection = next(&mut stream).await;
+    assert!(rejection.canceled && rejection.cancel_reason.contains("too many watchers"), "{rejection:?}");
+    drop(stream);
+    let accepted = async {
+        let channel = cluster.channel().await;
+        loop {
+            // This call may itself be rejected while earlier streams are still closing.
+            let create = pb::watch_request::RequestUnion::CreateRequest(large.clone());
+            let requests = tokio_stream::iter([pb::WatchRequest { request_union: Some(create) }]);
+            if let Ok(stream) = WatchClient::new(channel.clone()).watch(requests).await
+                && !next(&mut stream.into_inner()).await.canceled
+            {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TIMEOUT, accepted).await.expect("the memory is released");
+}
+
+#[tokio::test]
+async fn events_beyond_the_memory_budget_arrive_later() {
+    let cluster = Cluster::start_with(|config, _| config.watch_events_bytes_max = 150_000).await;
+    let mut stream = open(cluster.channel().await, vec![range("k", "", 0); 3]).await;
+    for _ in 0..3 {
+        assert!(next(&mut stream).await.created);
+    }
+    // Only one message fits at a time, so each must release its memory once it has been sent.
+    put_all(&cluster, &["k".to_owned()], &"v".repeat(100_000)).await;
+    let mut watch_ids = Vec::new();
+    for _ in 0..3 {
+        let response = next(&mut stream).await;
+        assert_eq!(keys_of(&response), ["k"]);
+        watch_ids.push(response.watch_id);
+    }
+    watch_ids.sort_unstable();
+    assert_eq!(watch_ids, [0, 1, 2]);
+}

@@ -238,7 +238,10 @@ where
             return Ok(Some(self.chunk.split_to(len)));
         }
         self.buffer.advance(PREFIX_BYTES);
-        Ok(Some(self.buffer.split_to(len).freeze()))
+        let message = self.buffer.split_to(len).freeze();
+        // Move the rest out of the buffer, so that an idle stream does not keep a large allocation.
+        self.chunk = Bytes::copy_from_slice(&std::mem::take(&mut self.buffer));
+        Ok(Some(message))
     }
 }
 

@@ -111,7 +111,12 @@ impl MemoryBudget {
 
     /// Like [`Self::reserve`], but counts small amounts too.
     pub fn reserve_exactly(&self, bytes: usize) -> Result<MemoryReservation, BudgetExceeded> {
-        let permit = self.pool.try_acquire(current_client(), bytes);
+        self.reserve_for(current_client(), bytes)
+    }
+
+    /// Like [`Self::reserve_exactly`], for a task that serves several clients.
+    pub fn reserve_for(&self, client: ClientId, bytes: usize) -> Result<MemoryReservation, BudgetExceeded> {
+        let permit = self.pool.try_acquire(client, bytes);
         Ok(MemoryReservation { permit: permit.ok_or_else(|| self.reject(bytes))? })
     }
 
@@ -187,9 +192,21 @@ impl MemoryBudget {
 }
 
 impl MemoryReservation {
+    /// Returns the client that is charged.
+    #[must_use]
+    pub fn client(&self) -> ClientId {
+        self.permit.client()
+    }
+
     /// Returns `bytes` wrapped so that this reservation is held until the connection has consumed them.
     #[must_use]
     pub fn attach_to(self, bytes: Bytes) -> Bytes {
+        if bytes.len() > UNCOUNTED_BYTES_MAX { self.attach_to_last(bytes) } else { bytes }
+    }
+
+    /// Like [`Self::attach_to`], for the last of several chunks that the reservation covers, however small.
+    #[must_use]
+    pub fn attach_to_last(self, bytes: Bytes) -> Bytes {
         struct ReservedBytes(
             Bytes,
             #[expect(dead_code, reason = "the reservation is released when this is dropped")]
@@ -200,7 +217,7 @@ impl MemoryReservation {
                 &self.0
             }
         }
-        if bytes.len() > UNCOUNTED_BYTES_MAX { Bytes::from_owner(ReservedBytes(bytes, self)) } else { bytes }
+        if self.permit.units() > 0 { Bytes::from_owner(ReservedBytes(bytes, self)) } else { bytes }
     }
 }
 
