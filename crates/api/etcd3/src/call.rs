@@ -29,7 +29,7 @@ const BUFFERED_BYTES_MAX: usize = 256 * 1024;
 /// The chunk size of a large response.
 const CHUNK_BYTES: usize = 32 * 1024;
 /// The maximum bytes of a large response that are buffered for the connection.
-const QUEUED_BYTES_MAX: usize = 256 * 1024;
+pub(super) const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// The time limit for sending a large response, which keeps old files from being deleted in the meantime.
 const LARGE_RESPONSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 /// The maximum message size that gRPC clients accept.
@@ -164,13 +164,14 @@ async fn send_range(
     let mut yielder = Yielder::new();
     loop {
         match range.write(&handle, &mut out, CHUNK_BYTES).await {
-            Ok(more) => {
-                outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(CHUNK_BYTES)).into());
-                if !more {
-                    metrics.record_sent(range.message_bytes());
-                    metrics.end(Code::Ok);
-                    return outgoing.finish(grpc::trailers_ok());
-                }
+            Ok(true) => {
+                _ = outgoing.push(std::mem::replace(&mut out, Vec::with_capacity(CHUNK_BYTES)).into())
+            }
+            Ok(false) => {
+                outgoing.push(range.last_chunk(out));
+                metrics.record_sent(range.message_bytes());
+                metrics.end(Code::Ok);
+                return outgoing.finish(grpc::trailers_ok());
             }
             // The message length has already been sent, so aborting the stream is the only way to signal that
             // it is incomplete.
@@ -349,6 +350,6 @@ impl CallContext<'_> {
             !more && out.len() == grpc::PREFIX_BYTES + len,
             "the encoded range response has its precomputed length"
         );
-        Ok(UnaryResponse::Complete(out.into()))
+        Ok(UnaryResponse::Complete(range.last_chunk(out)))
     }
 }

@@ -83,9 +83,17 @@ impl CallContext<'_> {
 
     pub(super) async fn leader(&self, request: pb::LeaderRequest) -> Result<UnaryResponse, Status> {
         self.handle().read_index().await?;
+        let _pin = self.handle().store().pin();
         let (revision, leader) = self.first_in_queue(&QueueName::new(&request.name)).await?;
-        let kv = responses::key_value(self.handle(), leader.ok_or(ELECTION_NO_LEADER)?).await?;
-        Ok(UnaryResponse::message(&pb::LeaderResponse { header: Some(self.header(revision)), kv: Some(kv) }))
+        Ok(UnaryResponse::Complete(self.leader_message(revision, leader.ok_or(ELECTION_NO_LEADER)?).await?))
+    }
+
+    /// Returns a framed response, which is reserved in the response memory budget until it has been sent.
+    async fn leader_message(&self, revision: Revision, leader: KeyValue) -> Result<Bytes, Status> {
+        let reservation = self.shared.response_budget.reserve(responses::kv_bytes(&leader))?;
+        let kv = Some(responses::key_value(self.handle(), leader).await?);
+        Ok(reservation
+            .attach_to(grpc::framed(&pb::LeaderResponse { header: Some(self.header(revision)), kv })))
     }
 
     async fn first_in_queue(&self, name: &QueueName) -> Result<(Revision, Option<KeyValue>), Status> {
@@ -110,8 +118,7 @@ impl ResponseStream<'_> {
             // equal revision means that nothing changed.
             if let Some(leader) = leader.filter(|leader| leader.meta.mod_revision != last_sent) {
                 last_sent = leader.meta.mod_revision;
-                let kv = Some(responses::key_value(call.handle(), leader).await?);
-                self.push(grpc::framed(&pb::LeaderResponse { header: Some(call.header(revision)), kv }));
+                self.push(call.leader_message(revision, leader).await?);
             }
             drop(pin);
             if !self.outgoing.wait_until_below(QUEUED_BYTES_MAX).await {

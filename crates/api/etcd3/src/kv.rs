@@ -12,7 +12,7 @@ use quorate_net::grpc;
 use quorate_net::listener::MemoryReservation;
 
 use super::access::{CallContext, RequiredPermission};
-use super::call::UnaryResponse;
+use super::call::{QUEUED_BYTES_MAX, UnaryResponse};
 use super::errors::{CANCELED, Code, NOT_SUPPORTED_FOR_LEARNER, Status, applied_but_over_budget};
 use super::methods::Method;
 use super::reading::{ReadError, Reserved};
@@ -90,7 +90,9 @@ impl CallContext<'_> {
     async fn read_in_slices(&self, query: &RangeQuery) -> Result<RangeRead, Status> {
         // Values are loaded one at a time, as the response is sent.
         let response_bytes = |reply: &RangeResult, held_bytes: usize| {
-            held_bytes + RESPONSE_COPIES * reply.kvs.iter().map(responses::kv_bytes).max().unwrap_or(0)
+            let sizes = || reply.kvs.iter().map(responses::kv_bytes);
+            let queued_bytes = sizes().sum::<usize>().min(QUEUED_BYTES_MAX);
+            held_bytes.max(queued_bytes) + RESPONSE_COPIES * sizes().max().unwrap_or(0)
         };
         let read =
             self.read_within_budget(|tables| RangeReader::start(tables, query), response_bytes).await?;
@@ -365,6 +367,7 @@ impl ResponseStream<'_> {
             (response.count, response.more) = (0, false);
         }
         let message = grpc::framed(&pb::RangeStreamResponse { range_response: Some(response) });
+        let message = self.call.shared.response_budget.reserve(message.len())?.attach_to(message);
         let is_small = message.len() < STREAM_QUEUED_BYTES_MAX / 2;
         *key_limit = if is_small { (*key_limit * 2).min(STREAM_KEYS_MAX) } else { (*key_limit / 2).max(1) };
         if !self.push(message) || !self.outgoing.wait_until_below(STREAM_QUEUED_BYTES_MAX).await {

@@ -271,12 +271,12 @@ pub struct RangeResponseEncoder {
     len: usize,
     /// Keeps the stored values from being reclaimed.
     _pin: Pin,
-    _reservation: Option<MemoryReservation>,
+    reservation: Option<MemoryReservation>,
 }
 
 impl RangeResponseEncoder {
-    /// Creates the response. `pin` must have been taken before the range was read. It and `reservation` are
-    /// held until the response is dropped.
+    /// Creates the response. `pin` must have been taken before the range was read. It is held until the
+    /// response is dropped, and `reservation` passes to [`Self::last_chunk`].
     pub fn new(
         header: pb::ResponseHeader,
         reply: RangeResult,
@@ -293,15 +293,16 @@ impl RangeResponseEncoder {
             let kv_len = key_value_len(kv, value_len);
             len += TAG_BYTES + encoded_len_varint(kv_len as u64) + kv_len;
         }
-        Ok(Self {
-            header: Some(header),
-            kvs: kvs.into_iter(),
-            more,
-            count,
-            len,
-            _pin: pin,
-            _reservation: reservation,
-        })
+        Ok(Self { header: Some(header), kvs: kvs.into_iter(), more, count, len, _pin: pin, reservation })
+    }
+
+    /// Returns the last chunk of the message, which holds the reservation until the connection has consumed it.
+    #[must_use]
+    pub fn last_chunk(&mut self, chunk: Vec<u8>) -> Bytes {
+        match self.reservation.take() {
+            Some(reservation) => reservation.attach_to_last(chunk.into()),
+            None => chunk.into(),
+        }
     }
 
     /// Returns the length of the encoded message in bytes.

@@ -169,6 +169,39 @@ async fn keys_of_ranges_count_against_the_memory_budget() {
 }
 
 #[tokio::test]
+async fn unread_range_stays_in_the_memory_budget() {
+    // The first response is built completely, and the second is streamed.
+    for value_bytes in [100_000, 400_000] {
+        let cluster = Cluster::start_with(|config, _| config.response_bytes_max = 7 * value_bytes / 2).await;
+        let mut client = KvClient::new(cluster.channel().await);
+        client.put(put("k", &"v".repeat(value_bytes))).await.expect("the put succeeds");
+        let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        client.range(get.clone()).await.expect("one response fits");
+
+        let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.addr));
+        let endpoint = endpoint.expect("the address is valid").initial_stream_window_size(0);
+        let mut stalled = KvClient::new(endpoint.connect().await.expect("the port is open"));
+        let stalled = tokio::spawn(async move {
+            // Retry, because the other client may hold the budget at first.
+            while stalled.range(get.clone()).await.is_err() {}
+        });
+        // Unlike a range, this does not wait for memory.
+        let replace = pb::PutRequest { prev_kv: true, ..put("k", &"v".repeat(value_bytes)) };
+        let rejection = async {
+            loop {
+                if let Err(rejection) = client.put(replace.clone()).await {
+                    return rejection;
+                }
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        let rejection = tokio::time::timeout(6 * TIMEOUT, rejection).await.expect("the budget is occupied");
+        assert_eq!(rejection.code(), Code::ResourceExhausted, "{rejection:?}");
+        stalled.abort();
+    }
+}
+
+#[tokio::test]
 async fn large_revision_is_fragmented_only_on_request() {
     let cluster = Cluster::start_with(|config, _| config.request_bytes_max = 1_200_000).await;
     let mut client = KvClient::new(cluster.channel().await);
