@@ -150,18 +150,6 @@ fn build_tree(nodes: impl Iterator<Item = (usize, json::NodeJson)>) -> Option<js
     stack.pop()
 }
 
-/// A response body that holds its large-read permit until the connection has consumed it.
-struct PermitBody {
-    text: String,
-    _permit: Option<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for PermitBody {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
-    }
-}
-
 /// The result of a read, with the large-read permit that it holds, if any.
 pub(super) struct ReadResult {
     pub index: TreeIndex,
@@ -275,7 +263,14 @@ impl Etcd2Thread {
         self.authorize(head, permission).await?;
         let ReadResult { index, event, permit } = self.read(path, get.recursive).await?;
         let text = event.to_json(self.dialect());
-        let mut response = Response::new(Body::full(Bytes::from_owner(PermitBody { text, _permit: permit })));
+        // A client that does not read uses up its own share of memory, not a permit that all clients need.
+        drop((event, permit));
+        let reservation = self.shared.response_budget.reserve(text.len()).map_err(|error| {
+            Error::new(RAFT_INTERNAL, error.to_string())
+                .with_status(StatusCode::SERVICE_UNAVAILABLE)
+                .at_index(index.0)
+        })?;
+        let mut response = Response::new(Body::full(reservation.attach_to(text.into())));
         *response.headers_mut() = self.headers(index.0, None).await;
         Ok(response)
     }

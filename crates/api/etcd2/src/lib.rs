@@ -42,8 +42,8 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use quorate_member::{CLUSTER_TOKEN_DEFAULT, MemberHandle};
 use quorate_models::tree::{self, Tree};
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, BodyBudget, CrossSiteAccess, RequestBody, ResponseFuture, ShutdownSignal,
-    TEXT, reply,
+    Api, ApiHandler, ApiKind, Body, BodyBudget, CrossSiteAccess, MemoryBudget, RequestBody, ResponseFuture,
+    ShutdownSignal, TEXT, reply,
 };
 use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 use quorate_replica::{RequestError, VisibleState};
@@ -116,6 +116,8 @@ impl Config {
 
 /// The maximum number of large responses built concurrently, across all clients.
 const LARGE_READS_MAX: usize = 8;
+/// The memory budget for the responses to reads that have not been sent yet, across all clients.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// The delay between attempts to apply a cluster-wide setting.
 const SETTING_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum interval between checks whether only this API lacks authentication.
@@ -134,6 +136,7 @@ struct Etcd2State {
     started: SystemTime,
     leadership: cluster::LeaderTracker,
     large_reads: Arc<Semaphore>,
+    response_budget: MemoryBudget,
     passwords: PasswordHasher,
     reads: AtomicU64,
     failed_reads: AtomicU64,
@@ -227,6 +230,7 @@ impl Etcd2Api {
             started: SystemTime::now(),
             leadership: cluster::LeaderTracker::default(),
             large_reads: Arc::new(Semaphore::new(LARGE_READS_MAX)),
+            response_budget: MemoryBudget::new(RESPONSE_BYTES_MAX),
             passwords: PasswordHasher::new(COST_DEFAULT),
             reads: AtomicU64::new(0),
             failed_reads: AtomicU64::new(0),

@@ -700,3 +700,35 @@ async fn directories_count_against_the_quota_and_deletes_free_it() {
     assert_eq!(status("DELETE", "/v2/keys/d?recursive=true", "").await, 200);
     assert_eq!(status("PUT", "/v2/keys/new", "dir=true").await, 201);
 }
+
+#[tokio::test]
+async fn unread_listings_do_not_block_other_clients() {
+    const HEADERS_FRAME: u8 = 1;
+    const LISTINGS: u8 = 12;
+    let member = TestMember::with_dialect(Dialect::V2).await;
+    let form = format!("value={}", "v".repeat(20_000));
+    for key in ["/v2/keys/d/a", "/v2/keys/d/b"] {
+        assert_eq!(member.status_and_body("PUT", key, &form).await.0, 201);
+    }
+    // An HTTP/2 client with a flow control window of zero receives headers, but never a body.
+    let mut requests = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0".to_vec();
+    let block = b"\x82\x86\x04\x0a/v2/keys/d\x01\x09localhost";
+    for number in 0..LISTINGS {
+        requests.extend([0, 0, block.len() as u8, HEADERS_FRAME, 5, 0, 0, 0, 2 * number + 1]);
+        requests.extend(block);
+    }
+    let mut stalled = TcpStream::connect(member.addr).await.expect("the port is open");
+    stalled.write_all(&requests).await.expect("the requests can be sent");
+    let responses = async {
+        let mut started = 0;
+        while started < LISTINGS {
+            let mut header = [0; 9];
+            stalled.read_exact(&mut header).await.expect("a frame arrives");
+            let mut payload = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+            stalled.read_exact(&mut payload).await.expect("the frame is complete");
+            started += u8::from(header[3] == HEADERS_FRAME);
+        }
+    };
+    tokio::time::timeout(TIMEOUT, responses).await.expect("all responses start");
+    assert_eq!(member.status_and_body("GET", "/v2/keys/d", "").await.0, 200);
+}
