@@ -56,7 +56,7 @@ impl KeyWaiters {
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the hash of each prefix of `key` that ends in [`SEPARATOR`], and finally that of the whole key.
+    /// Returns the hash of each prefix of `key` that ends in [`SEPARATOR`], and of the whole key.
     fn prefix_hashes(&self, key: &[u8]) -> impl Iterator<Item = u64> {
         let mut hasher = self.hash_keys.build_hasher();
         key.split_inclusive(|byte| *byte == SEPARATOR).map(move |segment| {

@@ -111,8 +111,8 @@ impl WatcherEvents {
         self.revisions.iter().map(|(_, events)| events.len() as u64).sum()
     }
 
-    /// Returns the framed messages for a watcher; see [`encode::messages`]. They are reserved in `budget` until
-    /// all of their recipients have consumed them. Returns `None` if they do not fit.
+    /// Returns the framed messages for a watcher; see [`encode::messages`]. They are reserved in `budget`
+    /// until all of their recipients have consumed them. Returns `None` if they do not fit.
     pub fn messages(&mut self, options: MessageOptions, budget: &MemoryBudget) -> Option<&[Bytes]> {
         if self.encoded_for != Some(options) {
             let events = self.revisions.iter().flat_map(|(_, events)| events);

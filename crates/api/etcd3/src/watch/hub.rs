@@ -514,7 +514,7 @@ impl WatchHub {
                 if work <= FAN_OUT_MAX {
                     break;
                 }
-                // Such a revision is alone in its batch, so each watcher still gets all of its events at once.
+                // Such a revision is alone in its batch, so each watcher gets all of its events at once.
                 self.distribute(std::mem::take(&mut batch), bounds);
                 tokio::task::yield_now().await;
             }
