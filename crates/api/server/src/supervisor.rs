@@ -60,7 +60,7 @@ impl MemberSupervisor {
         let shared = Arc::clone(&state);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         let run = move |stop_signal| runtime.block_on(supervise(&shared, &serving, stop_signal));
-        Ok(Self { thread: BackgroundThread::start("quorate-keeper", "supervises the member", run)?, state })
+        Ok(Self { thread: BackgroundThread::start("quorate-super", "supervises the member", run)?, state })
     }
 
     /// Returns the member's handle. The handle changes after a merge.

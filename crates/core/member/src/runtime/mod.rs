@@ -9,7 +9,7 @@
 //! - `quorate-urgent`: checkpoints for which `quorate-store` would be too slow.
 //! - `quorate-xfer`: snapshots to and from peers.
 //! - `quorate-peers`: TCP connections to peers.
-//! - `quorate-watch`: the watchdog.
+//! - `quorate-stalls`: the watchdog.
 //! - `quorate-read` (several): reads of bodies that are not cached.
 //!
 //! A panic in one of them fails this member and nothing else. The log loop and the apply stage can also run

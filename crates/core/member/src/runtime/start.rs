@@ -542,7 +542,7 @@ fn spawn_threads(
     let failed = || StartError::io("cannot start a member thread");
     let (stall_timeout, event_loops) = (config.stall_timeout(), config.event_loops.clone());
     running.threads.extend([
-        threads::spawn("quorate-watch", &context, move |thread_context| {
+        threads::spawn("quorate-stalls", &context, move |thread_context| {
             stalls::run_watchdog(thread_context, stall_timeout, &event_loops)
         })
         .map_err(failed())?,

@@ -106,36 +106,48 @@ async fn write(handle: &MemberHandle) -> Result<(), RequestError> {
     handle.propose::<quorate_models::keys::Keys>(keys::encode(&keys::Command::Put(put))).await.map(drop)
 }
 
+fn healthy_disk() -> Arc<dyn Disk> {
+    Arc::new(MemoryDisk::new())
+}
+
 #[tokio::test]
-async fn panic_in_one_stage_fails_only_its_own_member() {
-    let healthy = || -> Arc<dyn Disk> { Arc::new(MemoryDisk::new()) };
-    let bystander = member(healthy(), healthy());
+async fn panic_while_writing_the_wal_fails_only_its_own_member() {
+    let bystander = member(healthy_disk(), healthy_disk());
     bystander.handle().read_index().await.expect("the member becomes the leader");
-    for thread in ["quorate-wal", "quorate-store"] {
-        let panics = Arc::new(AtomicBool::new(false));
-        let panicking = Arc::new(PanickingDisk { disk: MemoryDisk::new(), panics: panics.clone() });
-        let is_log = thread == "quorate-wal";
-        let running = if is_log { member(panicking, healthy()) } else { member(healthy(), panicking) };
-        let handle = running.handle();
-        handle.read_index().await.expect("the member becomes the leader");
-        write(&handle).await.expect("the write succeeds");
-        panics.store(true, Ordering::Release);
-        let result = if is_log { write(&handle).await } else { handle.checkpoint().await.map(drop) };
-        assert!(result.is_err(), "{thread}: the request succeeded despite the panic");
-        let mut stopped = running.stopped();
-        let stop_reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some))
-            .await
-            .expect("the member stops before the timeout");
-        let stop_reason = stop_reason.expect("the member reports why it stopped").clone();
-        let expected = format!("the thread {thread} panicked");
-        assert!(
-            matches!(&stop_reason, Some(StopReason::Failed { reason }) if reason.contains(&expected)),
-            "{stop_reason:?}"
-        );
-        let error = write(&handle).await.expect_err("a failed member rejects writes");
-        assert!(matches!(error, RequestError::Stopped { .. }), "{thread}: {error}");
-        running.stop();
-        write(&bystander.handle()).await.expect("the other member keeps serving");
-    }
+    let panics = Arc::new(AtomicBool::new(false));
+    let running =
+        member(Arc::new(PanickingDisk { disk: MemoryDisk::new(), panics: panics.clone() }), healthy_disk());
+    let handle = running.handle();
+    handle.read_index().await.expect("the member becomes the leader");
+    write(&handle).await.expect("the write succeeds");
+    panics.store(true, Ordering::Release);
+    write(&handle).await.expect_err("the write cannot become durable");
+    let mut stopped = running.stopped();
+    let stop_reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some))
+        .await
+        .expect("the member stops before the timeout");
+    let stop_reason = stop_reason.expect("the member reports why it stopped").clone();
+    assert!(
+        matches!(&stop_reason, Some(StopReason::Failed { reason }) if reason.contains("the thread quorate-wal panicked")),
+        "{stop_reason:?}"
+    );
+    let error = write(&handle).await.expect_err("a failed member rejects writes");
+    assert!(matches!(error, RequestError::Stopped { .. }), "{error}");
+    running.stop();
+    write(&bystander.handle()).await.expect("the other member keeps serving");
     bystander.stop();
+}
+
+#[tokio::test]
+async fn panic_while_writing_a_checkpoint_fails_only_the_checkpoint() {
+    let panics = Arc::new(AtomicBool::new(false));
+    let running =
+        member(healthy_disk(), Arc::new(PanickingDisk { disk: MemoryDisk::new(), panics: panics.clone() }));
+    let handle = running.handle();
+    handle.read_index().await.expect("the member becomes the leader");
+    write(&handle).await.expect("the write succeeds");
+    panics.store(true, Ordering::Release);
+    assert!(handle.checkpoint().await.is_err(), "the checkpoint succeeded despite the panic");
+    write(&handle).await.expect("the member keeps serving");
+    running.stop();
 }

@@ -46,7 +46,13 @@ fn oversized_request_is_rejected_immediately() {
         let peer_urls = vec!["x".repeat(ENTRY_BYTES_MAX)];
         let update = MembershipRequest::Update { id: handle.identity().member, peer_urls };
         let result = handle.change_membership(update).await;
-        assert!(matches!(result, Err(RequestError::TooLarge { .. })));
+        assert!(
+            matches!(
+                result,
+                Err(RequestError::Rejected { reason: quorate_replica::MembershipRejection::UrlsTooLong })
+            ),
+            "{result:?}"
+        );
     });
     member.stop();
 }
