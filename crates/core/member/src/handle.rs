@@ -27,6 +27,7 @@ use quorate_store::{BodyError, BodyLocation, Store, Tables};
 use quorate_tls::TlsConnector;
 use tokio::sync::{broadcast, oneshot, watch};
 
+use crate::cost::MeteredResult;
 use crate::large_commands::LargeCommandLimits;
 use crate::locks::locked;
 use crate::metrics::Metrics;
@@ -211,14 +212,22 @@ impl MemberHandle {
         &self,
         command: Bytes,
     ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
+        self.propose_metered::<M>(command).await.map(|metered| metered.applied)
+    }
+
+    /// Like [`Self::propose`], but also returns the cost of applying the command.
+    pub async fn propose_metered<M: RegisteredModel>(
+        &self,
+        command: Bytes,
+    ) -> Result<MeteredResult<M::CommandResult>, RequestError> {
         check_size(command.len(), self.shared.request_bytes_max)?;
-        let applied = if command.len() > COMMAND_BYTES_MAX {
+        let MeteredResult { applied, cost } = if command.len() > COMMAND_BYTES_MAX {
             // Boxed so that the future for small commands stays small.
             Box::pin(self.propose_large(M::ID, command)).await?
         } else {
             self.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await?
         };
-        Ok(into_model_result::<M>(applied))
+        Ok(MeteredResult { applied: into_model_result::<M>(applied), cost })
     }
 
     /// Returns the maximum size of a command that [`MemberHandle::propose`] accepts.
@@ -236,8 +245,8 @@ impl MemberHandle {
     /// Proposes a membership change and waits until this member has applied it.
     pub async fn change_membership(&self, request: MembershipRequest) -> Result<Vec<Member>, RequestError> {
         request.check_limits().map_err(|reason| RequestError::Rejected { reason })?;
-        let applied = self.submit_proposal(|seq| LogInput::ChangeMembership { seq, request }).await?;
-        match applied.reply {
+        let metered = self.submit_proposal(|seq| LogInput::ChangeMembership { seq, request }).await?;
+        match metered.applied.reply {
             ProposalResult::Members(members) => Ok(members),
             ProposalResult::Model(_) => unreachable!("a membership entry returns a member list"),
         }
@@ -270,7 +279,7 @@ impl MemberHandle {
     pub(crate) async fn submit_proposal(
         &self,
         input: impl FnOnce(u64) -> LogInput,
-    ) -> Result<AppliedResult, RequestError> {
+    ) -> Result<MeteredResult, RequestError> {
         self.send_and_wait(|pending| &mut pending.proposals, input, self.shared.request_timeout).await
     }
 

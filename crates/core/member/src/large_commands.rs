@@ -22,6 +22,7 @@ use quorate_replica::pipeline::LogInput;
 use quorate_replica::{AppliedResult, ProposalResult, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::cost::MeteredResult;
 use crate::handle::{MemberHandle, into_model_result};
 use crate::locks::locked;
 
@@ -99,7 +100,7 @@ impl ChunkPermit<'_> {
     ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
         match self.handle.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
             Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::ChunkLost),
-            outcome => outcome.map(into_model_result::<M>),
+            outcome => outcome.map(|metered| into_model_result::<M>(metered.applied)),
         }
     }
 
@@ -134,7 +135,7 @@ impl MemberHandle {
         &self,
         model: ModelId,
         command: Bytes,
-    ) -> Result<AppliedResult, RequestError> {
+    ) -> Result<MeteredResult, RequestError> {
         let timeout = self.shared.request_timeout;
         let mut permit = self.acquire_chunk_permit(command.len()).await?;
         let seconds = command.len() as u64 / BYTES_PER_SECOND_MIN;
@@ -154,11 +155,11 @@ impl MemberHandle {
         let commit = commit.map_err(|_| RequestError::ChunkLost)?;
         let input = |seq| LogInput::Propose { seq, model: ModelId::STAGED, command: commit };
         let timeout = timeout + Duration::from_secs(seconds);
-        let applied = self.send_and_wait(|waiting| &mut waiting.proposals, input, timeout).await?;
+        let metered = self.send_and_wait(|waiting| &mut waiting.proposals, input, timeout).await?;
         permit.finish();
-        match applied.reply {
+        match metered.applied.reply {
             ProposalResult::Model(ModelReply::Staged(_)) => Err(RequestError::ChunkLost),
-            _ => Ok(applied),
+            _ => Ok(metered),
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod admission;
 pub mod config;
+mod cost;
 mod handle;
 mod large_commands;
 mod locks;
@@ -20,6 +21,7 @@ mod waiters;
 mod watchdog;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
+pub use cost::MeteredResult;
 pub use handle::MemberHandle;
 pub use large_commands::ChunkPermit;
 pub use log_rate_limiter::LogRateLimiter;

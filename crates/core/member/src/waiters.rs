@@ -9,10 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_ids::LogIndex;
 use quorate_models::QueryResult;
-use quorate_replica::{AppliedResult, LogView, ReplicationStatistics, RequestError};
+use quorate_replica::{LogView, ReplicationStatistics, RequestError};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
 
+use crate::cost::MeteredResult;
 use crate::handle::{MemberHandle, SharedMemberState};
 use crate::locks::locked;
 use crate::runtime::runs_stages_inline;
@@ -28,7 +29,7 @@ pub(crate) type WaiterSelector<T> = fn(&mut PendingRequests) -> &mut Waiters<T>;
 /// The waiters of all requests that have been sent to the log loop and have no result yet.
 #[derive(Default)]
 pub(crate) struct PendingRequests {
-    pub proposals: Waiters<AppliedResult>,
+    pub proposals: Waiters<MeteredResult>,
     pub reads: Waiters<LogIndex>,
     pub queries: Waiters<QueryResult>,
     pub logs: Waiters<LogView>,

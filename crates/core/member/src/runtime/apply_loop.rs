@@ -121,6 +121,6 @@ impl ApplyLoop {
         if was_idle || !stage.counters().commands.is_empty() {
             *spent = Duration::ZERO;
         }
-        context.route_outputs(outputs);
+        context.route_metered_outputs(outputs, &stage.counters().work);
     }
 }

@@ -7,20 +7,21 @@ use quorate_models::QueryResult;
 use quorate_replica::joining::MembershipOffer;
 use quorate_replica::opening::{record_cluster_switch, respond_to_offer};
 use quorate_replica::pipeline::{
-    ApplyInput, Effect, LogInput, RepairOutcome, StageInput, StageOutput, TransferInput,
+    ApplyInput, Effect, EntryWork, LogInput, RepairOutcome, StageInput, StageOutput, TransferInput,
 };
-use quorate_replica::{AppliedResult, ReplicaStatus, RequestError};
+use quorate_replica::{ReplicaStatus, RequestError};
 use quorate_store::BodyLocation;
 
 use super::StopReason;
 use super::threads::ThreadContext;
+use crate::cost::{MeteredResult, cost_of};
 use crate::locks::locked;
 use crate::waiters::RequestResult;
 
 /// The results collected from one iteration.
 #[derive(Default)]
 struct CompletedRequests {
-    requests: Vec<(u64, RequestResult<AppliedResult>)>,
+    requests: Vec<(u64, RequestResult<MeteredResult>)>,
     reads: Vec<(u64, RequestResult<LogIndex>)>,
     queries: Vec<(u64, RequestResult<QueryResult>)>,
 }
@@ -28,11 +29,16 @@ struct CompletedRequests {
 impl ThreadContext {
     /// Routes the outputs of one iteration of a stage.
     pub fn route_outputs(&self, outputs: Vec<StageOutput>) {
+        self.route_metered_outputs(outputs, &[]);
+    }
+
+    /// Routes the outputs of an iteration that applied commands. `work` has their work, in log order.
+    pub fn route_metered_outputs(&self, outputs: Vec<StageOutput>, work: &[EntryWork]) {
         let mut completed = CompletedRequests::default();
         for output in outputs {
             match output {
                 StageOutput::ToStage(input) => self.route_input(input),
-                StageOutput::Effect(effect) => self.execute_effect(effect, &mut completed),
+                StageOutput::Effect(effect) => self.execute_effect(effect, work, &mut completed),
             }
         }
         self.shared.complete_requests(|pending| &mut pending.proposals, completed.requests);
@@ -88,7 +94,7 @@ impl ThreadContext {
         self.shared.log.inbox.force_push(input);
     }
 
-    fn execute_effect(&self, effect: Effect, completed: &mut CompletedRequests) {
+    fn execute_effect(&self, effect: Effect, work: &[EntryWork], completed: &mut CompletedRequests) {
         let shared = &self.shared;
         match effect {
             Effect::Send { to, priority, frame } => self.transport.send(to, priority, frame),
@@ -97,6 +103,10 @@ impl ThreadContext {
                 if matches!(&outcome, Err(error) if !matches!(error, RequestError::Rejected { .. })) {
                     shared.metrics.proposals_failed.inc();
                 }
+                let outcome = outcome.map(|applied| {
+                    let position = work.binary_search_by_key(&applied.index, |entry| entry.index);
+                    MeteredResult { cost: position.map_or(0, |at| cost_of(work[at].work)), applied }
+                });
                 completed.requests.push((seq, outcome));
             }
             Effect::RespondRead { seq, outcome } => completed.reads.push((seq, outcome)),

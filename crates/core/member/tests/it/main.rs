@@ -106,6 +106,22 @@ fn single_in_memory_member_writes_and_reads() {
 }
 
 #[test]
+fn each_result_has_the_cost_of_its_own_command() {
+    let member = start(Config::new("a")).expect("the member starts");
+    run(async {
+        let handle = member.handle();
+        write_with_retry(&handle, "k", "v").await;
+        let (large, small) = tokio::join!(
+            handle.propose_metered::<Keys>(put("large", &"v".repeat(128_000))),
+            handle.propose_metered::<Keys>(put("small", "v")),
+        );
+        let [large, small] = [large, small].map(|result| result.expect("the put succeeds").cost);
+        assert!(large >= 1000 && (1..100).contains(&small), "{large}, {small}");
+    });
+    member.stop();
+}
+
+#[test]
 fn member_does_not_start_with_names_or_urls_over_the_limits() {
     let (mut own, mut initial) = (Config::new("a"), config("a", &[("a", 0)], None));
     own.advertise_client_urls = vec!["x".repeat(5000)];
