@@ -7,6 +7,7 @@
 //!   outdated auth revision.
 //! - A client is never rejected because this member has not caught up with the records.
 
+mod cost_hint;
 mod jwt;
 mod permissions;
 mod tokens;
@@ -346,11 +347,12 @@ impl Etcd3State {
         authorization: Option<&Authorization>,
         command: &Command,
     ) -> Result<keys::KeysResult, Status> {
+        let hint = cost_hint::cost_hint(command);
         let command = keys::encode_authorized(authorization, command);
         if command.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
         }
-        Ok(fairness::propose::<Keys>(&self.handle, command).await?.reply)
+        Ok(fairness::propose_with_hint::<Keys>(&self.handle, command, hint).await?.reply)
     }
 
     /// Proposes a command on behalf of the member itself.

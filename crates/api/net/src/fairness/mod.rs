@@ -9,31 +9,21 @@
 //! another client's share, or invent any number of shares.
 
 mod pool;
+mod proposals;
+mod window;
 
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_member::{MemberHandle, RemoteAddress};
-use quorate_models::RegisteredModel;
-use quorate_replica::{AppliedResult, RequestError};
+use quorate_member::RemoteAddress;
 use tokio::sync::Notify;
 
 pub(crate) use pool::{FairPool, Permit};
-
-/// The capacity for proposals in flight, in slots. With its reserve it stays below the member's own limits,
-/// which reject proposals regardless of their client.
-pub(crate) const PROPOSAL_SLOTS: usize = 8192;
-/// A proposal takes one slot, and another one for each multiple of this size.
-const PROPOSAL_SLOT_BYTES: usize = 4096;
-/// The most slots that one proposal takes. The member sends larger commands in chunks, a few at a time.
-const SLOTS_PER_PROPOSAL_MAX: usize = 1024;
-/// How long a proposal waits for its slots.
-const PROPOSAL_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) use proposals::ProposalLimits;
+pub use proposals::{CostHint, propose, propose_with_hint};
 
 /// The party to which a resource is charged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,11 +66,11 @@ pub(crate) struct ClientConnection {
     pub unproven_logins: AtomicU32,
     /// Notified to make the listener close the connection.
     pub close: Notify,
-    proposals: FairPool,
+    proposals: ProposalLimits,
 }
 
 impl ClientConnection {
-    pub fn new(peer: RemoteAddress, proposals: FairPool) -> Arc<Self> {
+    pub fn new(peer: RemoteAddress, proposals: ProposalLimits) -> Arc<Self> {
         Arc::new(Self {
             address: ClientId::of_peer(peer),
             unproven_logins: AtomicU32::new(0),
@@ -135,31 +125,8 @@ pub fn spawn<F: Future<Output: Send> + Send + 'static>(future: F) -> tokio::task
     tokio::spawn(for_current_client(future))
 }
 
-/// Proposes a command like [`MemberHandle::propose`], within the current client's share of the proposals in
-/// flight. Outside a request, it proposes immediately.
-///
-/// # Errors
-/// In addition to the member's errors, [`RequestError::Overloaded`] if the client has too many proposals in
-/// flight. Nothing was proposed, so it is safe to retry.
-pub async fn propose<M: RegisteredModel>(
-    handle: &MemberHandle,
-    command: Bytes,
-) -> Result<AppliedResult<M::CommandResult>, RequestError> {
-    let _permit = acquire_proposal_slots(command.len()).await?;
-    handle.propose::<M>(command).await
-}
-
-async fn acquire_proposal_slots(command_bytes: usize) -> Result<Option<Permit>, RequestError> {
-    let Some(connection) = current_connection() else { return Ok(None) };
-    let slots = (1 + command_bytes / PROPOSAL_SLOT_BYTES).min(SLOTS_PER_PROPOSAL_MAX);
-    let permit = connection.proposals.acquire(current_client(), slots, PROPOSAL_WAIT_MAX).await;
-    permit.map(Some).ok_or(RequestError::Overloaded)
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
-    use futures_util::FutureExt as _;
-
     use super::*;
 
     fn peer(ip: &str) -> RemoteAddress {
@@ -168,7 +135,7 @@ pub(crate) mod tests {
 
     /// Returns a new connection from `ip`.
     pub fn connection_from(ip: &str) -> Arc<ClientConnection> {
-        ClientConnection::new(peer(ip), FairPool::new(PROPOSAL_SLOTS))
+        ClientConnection::new(peer(ip), ProposalLimits::default())
     }
 
     #[test]
@@ -190,20 +157,5 @@ pub(crate) mod tests {
         assert_eq!(request.await, ClientId::user("ann"));
         assert_eq!(connection.scope(async { current_client() }).await, connection.address);
         assert_eq!(current_client(), ClientId::Local);
-    }
-
-    #[tokio::test]
-    async fn user_who_fills_all_proposal_slots_does_not_delay_another() {
-        let connection = connection_from("10.0.0.1");
-        let acquire = |user, bytes| {
-            let request = connection.scope(async move {
-                identify(ClientId::user(user));
-                acquire_proposal_slots(bytes).await.expect("the queue has capacity")
-            });
-            request.now_or_never()
-        };
-        let flood: Vec<_> = std::iter::from_fn(|| acquire("mallory", 100)).collect();
-        assert_eq!(flood.len(), PROPOSAL_SLOTS);
-        assert!(acquire("ann", 1 << 20).is_some());
     }
 }

@@ -46,7 +46,7 @@ use std::time::Duration;
 use http::{Request, Response};
 use quorate_member::{EventLoops, ListenAddress, LogRateLimiter};
 
-use crate::fairness::{FairPool, PROPOSAL_SLOTS};
+use crate::fairness::ProposalLimits;
 
 pub use api_set::ApiSet;
 pub use body::{Body, BodyAborted, BodySender, body_channel};
@@ -161,8 +161,8 @@ pub struct ListenConfig {
     /// The host names that browsers may use without TLS, besides IP addresses and `localhost`. `*` allows
     /// all.
     pub trusted_hosts: Vec<String>,
-    /// The slots for the proposals of all clients.
-    pub(crate) proposals: FairPool,
+    /// The limits on the proposals of all clients.
+    pub(crate) proposals: ProposalLimits,
     /// The tracer for requests. `None` disables tracing.
     pub traces: Option<crate::traces::Tracer>,
     /// The set to which the network threads are added, so that the member's watchdog watches them.
@@ -196,7 +196,7 @@ impl ListenConfig {
             stop_timeout: Duration::from_secs(7),
             reuse_port: false,
             trusted_hosts: Vec::new(),
-            proposals: FairPool::new(PROPOSAL_SLOTS),
+            proposals: ProposalLimits::default(),
             traces: None,
             event_loops: EventLoops::default(),
             log_limiter: Arc::default(),
