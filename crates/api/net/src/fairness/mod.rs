@@ -15,8 +15,8 @@ mod window;
 use std::cell::Cell;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_member::RemoteAddress;
 use tokio::sync::Notify;
@@ -67,6 +67,7 @@ pub(crate) struct ClientConnection {
     /// Notified to make the listener close the connection.
     pub close: Notify,
     proposals: ProposalLimits,
+    latest_client: Mutex<ClientId>,
 }
 
 impl ClientConnection {
@@ -75,8 +76,14 @@ impl ClientConnection {
             address: ClientId::of_peer(peer),
             unproven_logins: AtomicU32::new(0),
             close: Notify::new(),
+            latest_client: Mutex::new(ClientId::of_peer(peer)),
             proposals,
         })
+    }
+
+    /// Returns the client that was last authenticated on this connection, or else its address.
+    pub fn latest_client(&self) -> ClientId {
+        *self.latest_client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs `future` as a request of this connection that has not been authenticated yet.
@@ -111,7 +118,10 @@ pub(crate) fn current_connection() -> Option<Arc<ClientConnection>> {
 
 /// Charges everything that the current request takes from now on to `client`, which must be authenticated.
 pub fn identify(client: ClientId) {
-    with_scope(|scope| scope.client.set(client));
+    with_scope(|scope| {
+        scope.client.set(client);
+        *scope.connection.latest_client.lock().unwrap_or_else(PoisonError::into_inner) = client;
+    });
 }
 
 /// Returns a future that runs `future` for the current request's client, also in another task.

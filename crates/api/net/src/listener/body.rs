@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -13,7 +13,11 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 
+use super::unsent::UnsentCharge;
 use crate::traces::ActiveSpan;
+
+/// The memory that a queued chunk takes besides its data: its slot and its allocation's overhead.
+const CHUNK_OVERHEAD_BYTES: usize = 64;
 
 /// The error of an aborted response. The stream is reset, so that the client does not mistake a partial
 /// response for a complete one.
@@ -62,9 +66,20 @@ struct QueueState {
     pushed_bytes: u64,
     end: Option<BodyEnd>,
     reader: Option<Waker>,
-    /// Whether the connection has dropped the body.
+    /// Whether the chunks have been discarded, usually because the connection dropped the body.
     dropped: bool,
     span: Option<Box<ActiveSpan>>,
+    /// The size of the chunk that the connection is sending. It holds that chunk until it polls again.
+    sending_bytes: usize,
+    charge: Option<UnsentCharge>,
+}
+
+impl QueueState {
+    /// Charges the unsent chunks to the connection. Returns `false` if they grew and do not fit.
+    fn update_charge(&mut self) -> bool {
+        let bytes = self.bytes + self.sending_bytes + self.chunks.len() * CHUNK_OVERHEAD_BYTES;
+        self.charge.as_mut().is_none_or(|charge| charge.try_resize(bytes))
+    }
 }
 
 enum BodyEnd {
@@ -79,7 +94,38 @@ impl ChunkQueue {
         self.lock().span = Some(span);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, QueueState> {
+    /// Counts the chunks in `charge` from now on. Aborts the response if they do not fit.
+    pub(super) fn attach_charge(&self, charge: UnsentCharge) {
+        let mut state = self.lock();
+        state.charge = Some(charge);
+        if !state.update_charge() {
+            self.abort_unread(state);
+        }
+    }
+
+    /// Aborts a response whose chunks do not fit in the client's share, even if it has already ended.
+    fn abort_unread(&self, mut state: MutexGuard<'_, QueueState>) {
+        state.end = Some(BodyEnd::Aborted(BodyAborted("the client has too much unread data".to_owned())));
+        let waker = state.reader.take();
+        self.discard(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Frees the chunks, and reports to the producer that the client has disconnected.
+    fn discard(&self, mut state: MutexGuard<'_, QueueState>) {
+        state.dropped = true;
+        state.span = None;
+        state.charge = None;
+        state.chunks.clear();
+        state.bytes = 0;
+        drop(state);
+        self.consumed.notify_waiters();
+        self.closed.notify_waiters();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -106,6 +152,10 @@ impl BodySender {
         state.bytes += chunk.len();
         state.pushed_bytes += chunk.len() as u64;
         state.chunks.push_back(chunk);
+        if !state.update_charge() {
+            self.queue.abort_unread(state);
+            return false;
+        }
         let waker = state.reader.take();
         drop(state);
         if let Some(waker) = waker {
@@ -203,14 +253,7 @@ impl Drop for BodySender {
 impl Drop for Body {
     fn drop(&mut self) {
         if let Self::Streamed(queue) = self {
-            let mut state = queue.lock();
-            state.dropped = true;
-            state.span = None;
-            state.chunks.clear();
-            state.bytes = 0;
-            drop(state);
-            queue.consumed.notify_waiters();
-            queue.closed.notify_waiters();
+            queue.discard(queue.lock());
         }
     }
 }
@@ -236,8 +279,12 @@ impl http_body::Body for Body {
             }
             Self::Streamed(queue) => {
                 let mut state = queue.lock();
-                if let Some(chunk) = state.chunks.pop_front() {
-                    state.bytes -= chunk.len();
+                let chunk = state.chunks.pop_front();
+                state.sending_bytes = chunk.as_ref().map_or(0, Bytes::len);
+                state.bytes -= state.sending_bytes;
+                // The charge can only shrink here.
+                state.update_charge();
+                if let Some(chunk) = chunk {
                     drop(state);
                     queue.consumed.notify_waiters();
                     return Poll::Ready(Some(Ok(Frame::data(chunk))));

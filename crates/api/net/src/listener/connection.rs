@@ -18,6 +18,7 @@ use super::api_set::ThreadApis;
 use super::detect::{self, DetectedProtocol, PrefixedStream};
 use super::protocol::ProtocolSlot;
 use super::request_body::RequestBody;
+use super::unsent::UnsentAccount;
 use super::{
     ApiHandler, Body, ClientCertNames, ListenConfig, ListenPort, RequestFilter, ResponseFuture,
     ShutdownSignal, TEXT, browsers, http2, not_found, reply, web,
@@ -28,7 +29,8 @@ use crate::fairness::ClientConnection;
 /// time.
 const PLAIN_TEXT_READS_MAX: usize = 64;
 const PLAIN_TEXT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The reason that is logged when a [`MemoryBudget`](super::MemoryBudget) has a connection closed.
+/// The reason that is logged when a [`MemoryBudget`](super::MemoryBudget) or an [`UnsentAccount`] has a
+/// connection closed.
 const STALLED: &str = "did not read its responses while their memory was needed";
 
 /// The error that ended a connection, used only for logging.
@@ -219,7 +221,8 @@ impl ConnectionHandler {
     fn service(&self, peer: RemoteAddress, names: Option<ClientCertNames>) -> RequestRouter {
         let (apis, config) = (Arc::clone(&self.apis), Arc::clone(&self.config));
         let client = ClientConnection::new(peer, config.proposals.clone());
-        RequestRouter { apis, config, port: self.port.clone(), names, client }
+        let unsent = UnsentAccount::new(Arc::clone(&client), config.unsent.clone());
+        RequestRouter { apis, config, port: self.port.clone(), names, client, unsent }
     }
 
     async fn serve_http1<S>(&self, stream: S, service: RequestRouter) -> Result<(), BoxError>
@@ -258,6 +261,7 @@ pub(super) struct RequestRouter {
     pub port: Option<Arc<ListenPort>>,
     pub names: Option<ClientCertNames>,
     pub client: Arc<ClientConnection>,
+    pub unsent: Arc<UnsentAccount>,
 }
 
 impl RequestRouter {
@@ -299,9 +303,15 @@ impl RequestRouter {
         if let Some(names) = &self.names {
             request.extensions_mut().insert(names.clone());
         }
-        Box::pin(self.client.scope(match &self.config.traces {
+        let response_future = match &self.config.traces {
             None => handler.call(request),
             Some(traces) => super::traced::call_traced(traces, handler, request),
+        };
+        let unsent = Arc::clone(&self.unsent);
+        Box::pin(self.client.scope(async move {
+            let mut response = response_future.await;
+            unsent.count(response.body_mut());
+            response
         }))
     }
 }

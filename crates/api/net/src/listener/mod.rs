@@ -33,6 +33,7 @@ mod shutdown;
 mod stalled;
 mod threads;
 mod traced;
+mod unsent;
 mod web;
 pub mod websocket;
 
@@ -46,7 +47,7 @@ use std::time::Duration;
 use http::{Request, Response};
 use quorate_member::{EventLoops, ListenAddress, LogRateLimiter};
 
-use crate::fairness::ProposalLimits;
+use crate::fairness::{FairPool, ProposalLimits};
 
 pub use api_set::ApiSet;
 pub use body::{Body, BodyAborted, BodySender, body_channel};
@@ -163,6 +164,8 @@ pub struct ListenConfig {
     pub trusted_hosts: Vec<String>,
     /// The limits on the proposals of all clients.
     pub(crate) proposals: ProposalLimits,
+    /// The bytes of the responses that wait for all clients.
+    pub(crate) unsent: FairPool,
     /// The tracer for requests. `None` disables tracing.
     pub traces: Option<crate::traces::Tracer>,
     /// The set to which the network threads are added, so that the member's watchdog watches them.
@@ -197,6 +200,7 @@ impl ListenConfig {
             reuse_port: false,
             trusted_hosts: Vec::new(),
             proposals: ProposalLimits::default(),
+            unsent: FairPool::new(unsent::UNSENT_POOL_BYTES),
             traces: None,
             event_loops: EventLoops::default(),
             log_limiter: Arc::default(),

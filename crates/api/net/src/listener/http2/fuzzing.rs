@@ -10,6 +10,7 @@ use super::session::Http2Session;
 use crate::fairness::ClientConnection;
 use crate::listener::api_set::ThreadApis;
 use crate::listener::connection::RequestRouter;
+use crate::listener::unsent::UnsentAccount;
 use crate::listener::{
     Api, ApiHandler, ApiSet, BodyBudget, ListenConfig, RequestBody, ResponseFuture, ShutdownSignal,
     read_full_body,
@@ -49,7 +50,8 @@ pub(super) fn service(handler: Arc<dyn ApiHandler>, config: ListenConfig) -> Req
     let stopping = ShutdownSignal::new(tokio::sync::watch::Sender::new(false).subscribe());
     let apis = Arc::new(ThreadApis::new(ApiSet::of(SharedHandler(handler)), stopping));
     let client = ClientConnection::new(RemoteAddress::InProcess, config.proposals.clone());
-    RequestRouter { apis, config: Arc::new(config), port: None, names: None, client }
+    let unsent = UnsentAccount::new(Arc::clone(&client), config.unsent.clone());
+    RequestRouter { apis, config: Arc::new(config), port: None, names: None, client, unsent }
 }
 
 /// Feeds `bytes` to a connection in chunks of `chunk_bytes`. Returns the output, and whether all input was

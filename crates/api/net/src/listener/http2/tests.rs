@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
+use futures_util::FutureExt as _;
 use http::Request;
 use http::header::HOST;
 use tokio::io::{AsyncWrite as _, AsyncWriteExt as _};
@@ -15,6 +16,7 @@ use super::frames::{
 };
 use super::fuzzing::{put_client_settings, put_data, put_request, response_of_size, service};
 use super::session::Http2Session;
+use crate::fairness::FairPool;
 use crate::listener::{ApiHandler, BodyBudget, ListenConfig, RequestBody, ResponseFuture};
 
 /// A test API that returns responses of `response_bytes` bytes. It counts the calls that have started and the
@@ -223,6 +225,25 @@ fn closed_window_pauses_calls_until_it_opens() {
         }
     }
     assert_eq!(ended, REQUESTS as usize);
+}
+
+#[test]
+fn unread_small_responses_close_the_connection() {
+    const POOL_BYTES: usize = 1 << 20;
+    let pool = FairPool::new(POOL_BYTES);
+    let config = ListenConfig { unsent: pool.clone(), ..ListenConfig::with_ports(Vec::new()) };
+    let service = service(Arc::new(TestApi { response_bytes: 16 << 10, ..TestApi::default() }), config);
+    let client = Arc::clone(&service.client);
+    let mut session = Http2Session::new(service);
+    let mut sent = Vec::new();
+    put_client_settings(&mut sent, &[(SETTING_WINDOW_BYTES, 0)]);
+    (0..100).for_each(|number| put_request(&mut sent, 2 * number + 1, "a", true));
+    session.receive(&sent).expect("the requests are valid");
+    session.run();
+    assert_eq!(pool.available(), 0);
+    assert!(client.close.notified().now_or_never().is_some());
+    drop(session);
+    assert_eq!(pool.available(), POOL_BYTES);
 }
 
 #[test]
