@@ -160,8 +160,8 @@ def features() -> None:
     # All arguments that a generator collects must fit into one process.
     many = first.add_generator({**generator, "name": "many", "trigger": 10_000}, USER.key)
     message = {"msgtype": "packgeneratormsg", "generatorid": many["generatorid"], "arg": "x" * 10_000}
-    assert_rejected(lambda: other._Colonies__rpc(message, USER.key), "at most 6710 bytes each")
-    other._Colonies__rpc({**message, "arg": "x" * 6_000}, USER.key)
+    assert_rejected(lambda: other._Colonies__rpc(message, USER.key), "at most 1676 bytes each")
+    other._Colonies__rpc({**message, "arg": "x" * 1_600}, USER.key)
 
     # A channel message sent through one server is received through another.
     talk = spec("talk", "python")
