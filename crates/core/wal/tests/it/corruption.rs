@@ -213,7 +213,7 @@ fn patch_header(disk: &FaultDisk, path: &str, change: impl FnOnce(&mut [u8])) {
 
 #[test]
 fn unsupported_format_version_is_rejected_and_named_in_error() {
-    for version in [1, 3] {
+    for version in [quorate_wal::FORMAT_VERSION as u8 - 1, quorate_wal::FORMAT_VERSION as u8 + 1] {
         let disk = FaultDisk::new(true);
         drop(Wal::create(disk.to_dyn_disk(), small_config(), IDENTITY, 1).unwrap());
         assert_eq!(Wal::check_format(disk.to_dyn_disk().as_ref(), &small_config()), Ok(()));
