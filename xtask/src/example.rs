@@ -17,12 +17,17 @@ const COPIED: [(&str, &str); 3] = [
 ];
 
 /// All changes to existing files, as (file, anchor line, line to insert after it).
-const ADDED: [(&str, &str, &str); 2] = [
+const ADDED: [(&str, &str, &str); 3] = [
     ("crates/core/models/src/lib.rs", "pub mod keys;", "pub mod counter;"),
     (
         "crates/core/models/src/registry.rs",
         "models! {",
         "COUNTER = 9, Counter in counter: crate::counter::Counter;",
+    ),
+    (
+        "crates/core/replica/src/entry_summary.rs",
+        "Command::Staged(command) => variant_name(command),",
+        "Command::Counter(command) => variant_name(command),",
     ),
 ];
 
