@@ -26,7 +26,7 @@ pub struct Channel {
 
 impl Channel {
     /// Connects to an `http://` or `https://` endpoint, with a timeout of 5 s. If `authorization` is set,
-    /// every request carries it in the `Authorization` header.
+    /// it is the `Authorization` header of every request that has none.
     ///
     /// # Errors
     /// - `Config`: the endpoint or the TLS files are invalid; correct them.
@@ -36,7 +36,20 @@ impl Channel {
         tls: &ClientTls,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, Error> {
-        let connection = Connection::open(&Endpoint::parse(endpoint, false)?, tls, CONNECT_TIMEOUT).await?;
+        Self::open_within(endpoint, tls, authorization, CONNECT_TIMEOUT).await
+    }
+
+    /// Like [`Channel::open`], with the given timeout.
+    ///
+    /// # Errors
+    /// The same as for [`Channel::open`].
+    pub async fn open_within(
+        endpoint: &str,
+        tls: &ClientTls,
+        authorization: Option<HeaderValue>,
+        timeout: Duration,
+    ) -> Result<Self, Error> {
+        let connection = Connection::open(&Endpoint::parse(endpoint, false)?, tls, timeout).await?;
         Ok(Self { connection, authorization })
     }
 
@@ -65,7 +78,9 @@ impl Service<Request<Body>> for Channel {
             let mut uri = connection.origin.clone().into_parts();
             uri.path_and_query = request.uri().path_and_query().cloned();
             *request.uri_mut() = Uri::from_parts(uri)?;
-            request.headers_mut().extend(authorization.map(|value| (AUTHORIZATION, value)));
+            if let Some(value) = authorization {
+                request.headers_mut().entry(AUTHORIZATION).or_insert(value);
+            }
             Ok(connection.call(request).await?)
         })
     }

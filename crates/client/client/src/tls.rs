@@ -37,7 +37,8 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Returns settings that trust no CA yet; see [`ClientTls::ca_file`].
+    /// Returns settings that trust the system's CAs, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` if either
+    /// variable is set. [`ClientTls::ca_file`] replaces them.
     pub fn new() -> Self {
         Self::default()
     }
@@ -140,9 +141,11 @@ impl ClientTls {
 
     fn load_roots(&self) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), Error> {
         let Some(file) = &self.ca_file else {
-            return Err(Error::config(
-                "an https endpoint requires a CA file to verify the server's certificate",
-            ));
+            let trusted =
+                quorate_tls::system_certificates().map_err(|error| Error::config(error.to_string()))?;
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(trusted.iter().cloned());
+            return Ok((roots, trusted));
         };
         let mut roots = RootCertStore::empty();
         let trusted = load_certificates(file)?;

@@ -1,6 +1,6 @@
 //! Requests by URL, with TLS, proxies, redirects, a timeout and a limit on the size of the response.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,13 +25,16 @@ const FORM_ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remo
 const SYSTEM_CA_PATHS: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Returns the path of the system's trusted CA certificates.
+/// Returns the path of the system's trusted CA certificates, which `SSL_CERT_FILE` overrides.
 ///
 /// # Errors
 /// Returns [`TlsError::Setup`] if none of the usual files exists. Install the system's CA bundle or configure
 /// a CA file explicitly.
-pub fn system_cas() -> Result<&'static Path, TlsError> {
-    let existing = SYSTEM_CA_PATHS.iter().map(Path::new).find(|path| path.exists());
+pub fn system_cas() -> Result<PathBuf, TlsError> {
+    if let Some(file) = std::env::var_os("SSL_CERT_FILE").filter(|file| !file.is_empty()) {
+        return Ok(file.into());
+    }
+    let existing = SYSTEM_CA_PATHS.iter().map(PathBuf::from).find(|path| path.exists());
     existing.ok_or_else(|| {
         let paths = SYSTEM_CA_PATHS.join(", ");
         TlsError::Setup(format!(
@@ -42,7 +45,7 @@ pub fn system_cas() -> Result<&'static Path, TlsError> {
 
 /// Returns a connector that trusts the system's CAs, for services with publicly trusted certificates.
 pub fn system_connector() -> Result<TlsConnector, TlsError> {
-    let settings = TlsSettings { trusted_ca_file: Some(system_cas()?.into()), ..TlsSettings::default() };
+    let settings = TlsSettings { trusted_ca_file: Some(system_cas()?), ..TlsSettings::default() };
     TlsConnector::new(PortKind::Client, &settings, None, &[])
 }
 

@@ -13,6 +13,7 @@ use quorate_api_etcd2::settings as etcd2;
 use quorate_api_etcd3::settings::{self as flags, ValueKind};
 use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
+use quorate_command::connection::contexts;
 use quorate_command::{command_line, print};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, gateway};
@@ -111,6 +112,7 @@ fn tree() -> Command {
                 ])
                 .after_help(dev::USAGE),
             as_subcommand(ctl::CtlArgs::command(), "ctl"),
+            as_subcommand(contexts::ContextArgs::command(), "context"),
             as_subcommand(gateway::GatewayArgs::command(), "gateway"),
             as_subcommand(doctor::DoctorArgs::command(), "doctor"),
             as_subcommand(cluster::ClusterArgs::command(), "cluster"),

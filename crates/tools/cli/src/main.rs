@@ -17,6 +17,7 @@ use std::process::ExitCode;
 use quorate_admin_cli::{cluster, doctor, migrate};
 use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
+use quorate_command::connection::contexts;
 use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, server};
@@ -33,6 +34,7 @@ Commands:
   eventstore   run one node for Event Store and KurrentDB clients; accepts their server options
   dev          run a three-member cluster in this process, for experiments
   ctl          read and write keys, hold leases and locks, manage members
+  context      save the endpoints and credentials of a cluster under a name
   doctor       diagnose a host or a running cluster, and suggest fixes
   gateway      forward TCP connections to the members of a cluster; accepts etcd's flags
   cluster      show an overview of a cluster: quorate cluster info
@@ -95,6 +97,7 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "eventstore" => eventstore::main(rest),
         "dev" => dev::main(rest),
         "ctl" => ctl::main(rest),
+        "context" => contexts::main(rest),
         "doctor" => doctor::main(rest),
         "gateway" => gateway::main(rest),
         "grpc-proxy" => {
@@ -123,8 +126,8 @@ fn help(topics: &[String]) -> ExitCode {
         Some("eventstore") => print::text(&quorate_api_eventstore::settings::page()),
         Some("dev") => print::text(dev::USAGE),
         Some(
-            command @ ("colonies" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate" | "backup"
-            | "restore" | "dump-log" | "completions" | "man"),
+            command @ ("colonies" | "context" | "ctl" | "doctor" | "gateway" | "cluster" | "migrate"
+            | "backup" | "restore" | "dump-log" | "completions" | "man"),
         ) => {
             // 'help ctl get' is equivalent to 'ctl get --help'.
             run(command, &[&topics[1..], &["--help".to_owned()]].concat())

@@ -4,11 +4,10 @@
 //! Invariant: no error message contains the password.
 
 use anyhow::{Context as _, bail, ensure};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use hyper::header::HeaderValue;
 use percent_encoding::percent_decode_str;
 use quorate::client::{Channel, ClientTls};
+
+use crate::connection::ConnectionSettings;
 
 /// The connection string syntax, for help pages.
 pub const HELP: &str = "URL syntax: SCHEME://[USER:PASSWORD@]HOST:PORT[,HOST:PORT...][?OPTION=VALUE&...]
@@ -21,7 +20,8 @@ pub struct RemoteCluster {
     /// The members as `host:port`. The first one receives requests.
     hosts: Vec<String>,
     tls: Option<ClientTls>,
-    authorization: Option<HeaderValue>,
+    /// The user name and password.
+    user: Option<(String, String)>,
 }
 
 fn percent_decode(text: &str) -> String {
@@ -55,7 +55,7 @@ fn parse_tls_options(query: &str, mut has_tls: bool) -> anyhow::Result<Option<Cl
     let tls = match ca {
         _ if !verify_cert => ClientTls::new().insecure_trust_anyone(),
         Some(ca) => ClientTls::new().ca_file(ca),
-        None => ClientTls::new().ca_file(quorate_api_etcd3::discovery::system_cas()?),
+        None => ClientTls::new(),
     };
     Ok(Some(match (cert, key) {
         (Some(cert), Some(key)) => tls.certificate_files(cert, key),
@@ -83,13 +83,19 @@ impl RemoteCluster {
                 format!("{host}:{port}")
             }
         };
-        let authorization =
-            user.map(|user| format!("Basic {}", STANDARD.encode(percent_decode(user))).parse());
+        let user = user.and_then(|user| user.split_once(':'));
         Ok(Self {
             hosts: hosts.trim_end_matches('/').split(',').map(with_port).collect(),
             tls: parse_tls_options(query, has_tls)?,
-            authorization: authorization.transpose()?,
+            user: user.map(|(name, password)| (percent_decode(name), percent_decode(password))),
         })
+    }
+
+    /// Returns the same addresses and credentials in the form that the connection flags resolve to.
+    #[must_use]
+    pub fn settings(&self) -> ConnectionSettings {
+        let (tls, user) = (self.tls.clone(), self.user.clone());
+        ConnectionSettings { endpoints: self.hosts.clone(), tls, user, ..ConnectionSettings::default() }
     }
 
     /// Returns the member that receives requests.
@@ -112,7 +118,7 @@ impl RemoteCluster {
         let (tls, mut remaining) = (self.tls.clone().unwrap_or_default(), self.hosts.len());
         loop {
             remaining -= 1;
-            match Channel::open(&format!("{scheme}://{}", self.host()), &tls, self.authorization.clone())
+            match Channel::open(&format!("{scheme}://{}", self.host()), &tls, self.settings().authorization())
                 .await
             {
                 Err(_) if remaining > 0 => self.rotate_host(),
@@ -132,8 +138,8 @@ mod tests {
             .expect("the connection string is valid");
         assert_eq!(remote.hosts, ["one:2113", "[::1]:2113", "two:7"]);
         assert_eq!(
-            (remote.tls, remote.authorization),
-            (None, Some(HeaderValue::from_static("Basic YTpiQGM=")))
+            (remote.settings().authorization(), remote.tls),
+            (Some(hyper::header::HeaderValue::from_static("Basic YTpiQGM=")), None)
         );
         for bad in ["a:secret@h", "kdb://secret@h", "kdb://a:?secret@h?x=1", "http://a:secret@h?tlsCaFile=c"]
         {

@@ -42,7 +42,7 @@ impl EndpointSelection {
         if !self.cluster {
             return Ok(client.endpoints());
         }
-        let members = client.member_list().await?.members;
+        let members = client.member_list_local().await?.members;
         let urls: Vec<String> = members.into_iter().flat_map(|member| member.client_urls).collect();
         ensure!(!urls.is_empty(), "no member advertises a client URL");
         Ok(urls)
@@ -69,16 +69,19 @@ impl EndpointSelection {
         print: impl FnOnce(&[(String, T)]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let responses = self.query_all(client, query).await?;
-        let (total, mut succeeded) = (responses.len(), Vec::new());
+        let (total, mut succeeded, mut first_error) = (responses.len(), Vec::new(), None);
         for (endpoint, response) in responses {
             match response {
                 Ok(response) => succeeded.push((endpoint, response)),
-                Err(error) => eprintln!("Failed to {} ({})", action(&endpoint), error.message()),
+                Err(error) => {
+                    eprintln!("Failed to {} ({})", action(&endpoint), error.message());
+                    first_error.get_or_insert(error);
+                }
             }
         }
         print(&succeeded)?;
-        ensure!(succeeded.len() == total, "{} of {total} endpoints did not respond", total - succeeded.len());
-        Ok(())
+        let summary = format!("{} of {total} endpoints did not respond", total - succeeded.len());
+        first_error.map_or(Ok(()), |error| Err(anyhow::Error::from(error).context(summary)))
     }
 }
 

@@ -8,7 +8,6 @@
 #![forbid(unsafe_code)]
 
 mod concurrency;
-mod connection;
 mod endpoint;
 mod fields;
 mod json;
@@ -27,10 +26,10 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-pub use connection::{ConnectionArgs, ConnectionSettings, environment};
 pub use endpoint::query_concurrently;
 pub use printer::{OutputArgs, OutputFormat, Printer};
-use quorate_command::command_line::parse_and_run;
+use quorate_command::command_line::{is_broken_pipe, parse_and_run, report_error};
+pub use quorate_command::connection::{ConnectionArgs, ConnectionSettings, environment};
 use quorate_command::print::write;
 use quorate_command::process;
 use quorate_command::version::ETCD_VERSION;
@@ -43,7 +42,7 @@ use quorate_command::version::ETCD_VERSION;
 #[command(
     after_help = "Options can also be set in the environment: QUORATE_ENDPOINTS or ETCDCTL_ENDPOINTS and so on, \
          QUORATE_OUTPUT or ETCDCTL_WRITE_OUT. A flag takes precedence over QUORATE_..., which takes \
-         precedence over ETCDCTL_...."
+         precedence over ETCDCTL_.... 'quorate context' saves the connection options under a name."
 )]
 pub struct CtlArgs {
     #[command(flatten)]
@@ -135,7 +134,17 @@ impl Command {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    parse_and_run("quorate ctl", arguments, run)
+    parse_and_run("quorate ctl", arguments, |ctl: CtlArgs| {
+        let as_json = ctl.output_args.json;
+        run(ctl).or_else(|error| {
+            if is_broken_pipe(&error) {
+                return Ok(ExitCode::SUCCESS);
+            }
+            // Scripts written for etcdctl expect status 1, whatever the error's code.
+            report_error(&error, as_json);
+            Ok(ExitCode::FAILURE)
+        })
+    })
 }
 
 /// Returns etcdctl's version lines, which scripts parse, followed by the Quorate version.
@@ -154,7 +163,7 @@ fn run(ctl: CtlArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let settings = connection.resolve(&environment)?;
-    let mut out = output_args.printer(&environment, OutputFormat::Simple)?;
+    let out = output_args.printer(&environment, OutputFormat::Simple)?;
     if out.output() == OutputFormat::Table && !command.supports_table() {
         anyhow::bail!("this command does not support table output; use --output simple or --output json");
     }
@@ -162,30 +171,59 @@ fn run(ctl: CtlArgs) -> anyhow::Result<ExitCode> {
         anyhow::bail!("this command does not support fields output; use --output simple or --output json");
     }
     process::runtime()?.block_on(async {
-        let client = settings.client()?;
-        let result = match command {
-            Command::Get(get) => get.run(&client, &mut out).await,
-            Command::Put(put) => put.run(&client, &mut out).await,
-            Command::Del(del) => del.run(&client, &mut out).await,
-            Command::Txn(txn) => txn.run(&client, &mut out).await,
-            Command::Watch(watch) => watch.run(&client, &mut out).await,
-            Command::Compaction(compaction) => compaction.run(&client, &mut out).await,
-            Command::Lease(lease) => lease.run(&client, &mut out).await,
-            Command::Lock(lock) => return lock.run(&client, &mut out).await,
-            Command::Elect(elect) => return elect.run(&client, &mut out).await,
-            Command::Member(member) => member.run(&client, &mut out).await,
-            Command::MoveLeader(move_leader) => move_leader.run(&client, &mut out).await,
-            Command::Endpoint(endpoint) => endpoint.run(&client, &mut out).await,
-            Command::Alarm(alarm) => alarm.run(&client, &mut out).await,
-            Command::Snapshot(snapshot) => snapshot.run(&client, &mut out).await,
-            Command::Auth(auth) => auth.run(&client, &mut out).await,
-            Command::User(user) => user.run(&client, &mut out).await,
-            Command::Role(role) => role.run(&client, &mut out).await,
-            Command::Defrag(defrag) => defrag.run(&client, &mut out).await,
-            Command::Version => Ok(()),
-        };
-        result.map(|()| ExitCode::SUCCESS)
+        let is_health_check = matches!(command, Command::Endpoint(endpoint::EndpointCommand::Health(_)));
+        match execute(command, &settings, out).await {
+            Err(error) if is_health_check => {
+                let diagnoses =
+                    query_concurrently(&settings.endpoints, |endpoint| settings.diagnose(endpoint));
+                Err(match diagnoses.await.into_iter().flatten().next() {
+                    Some(cause) => anyhow::Error::from(cause).context(error.to_string()),
+                    None => with_cause(error, &settings).await,
+                })
+            }
+            Err(error) => Err(with_cause(error, &settings).await),
+            succeeded => succeeded,
+        }
     })
+}
+
+/// Replaces an error of the client by its explanation, if there is one.
+async fn with_cause(error: anyhow::Error, settings: &ConnectionSettings) -> anyhow::Error {
+    let Some(cause) = error.downcast_ref::<quorate::client::Error>() else { return error };
+    let Some(explained) = settings.explain(cause).await else { return error };
+    let contexts = error.chain().take_while(|context| !context.is::<quorate::client::Error>());
+    let contexts: Vec<String> = contexts.map(ToString::to_string).collect();
+    contexts.into_iter().rev().fold(explained.into(), anyhow::Error::context)
+}
+
+async fn execute(
+    command: Command,
+    settings: &ConnectionSettings,
+    mut out: Printer,
+) -> anyhow::Result<ExitCode> {
+    let client = settings.client()?;
+    let result = match command {
+        Command::Get(get) => get.run(&client, &mut out).await,
+        Command::Put(put) => put.run(&client, &mut out).await,
+        Command::Del(del) => del.run(&client, &mut out).await,
+        Command::Txn(txn) => txn.run(&client, &mut out).await,
+        Command::Watch(watch) => watch.run(&client, &mut out).await,
+        Command::Compaction(compaction) => compaction.run(&client, &mut out).await,
+        Command::Lease(lease) => lease.run(&client, &mut out).await,
+        Command::Lock(lock) => return lock.run(&client, &mut out).await,
+        Command::Elect(elect) => return elect.run(&client, &mut out).await,
+        Command::Member(member) => member.run(&client, &mut out).await,
+        Command::MoveLeader(move_leader) => move_leader.run(&client, &mut out).await,
+        Command::Endpoint(endpoint) => endpoint.run(&client, &mut out).await,
+        Command::Alarm(alarm) => alarm.run(&client, &mut out).await,
+        Command::Snapshot(snapshot) => snapshot.run(&client, &mut out).await,
+        Command::Auth(auth) => auth.run(&client, &mut out).await,
+        Command::User(user) => user.run(&client, &mut out).await,
+        Command::Role(role) => role.run(&client, &mut out).await,
+        Command::Defrag(defrag) => defrag.run(&client, &mut out).await,
+        Command::Version => Ok(()),
+    };
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 #[cfg(test)]

@@ -7,9 +7,9 @@ use quorate_command::print::write;
 use quorate_command::table::TextTable;
 use serde_json::Value;
 
-use super::connection::{EnvLookup, variable};
 use super::fields::FieldsWriter;
 use super::json;
+use quorate_command::connection::{EnvLookup, variable};
 
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -31,6 +31,9 @@ pub struct OutputArgs {
     /// Output format [default: simple].
     #[arg(short = 'w', long, visible_alias = "write-out", global = true, value_enum, value_name = "FORMAT")]
     output: Option<OutputFormat>,
+    /// The same as --output json.
+    #[arg(long, global = true, conflicts_with = "output")]
+    pub(crate) json: bool,
     /// Print keys and values as \xNN bytes (--output simple), or IDs in hexadecimal (--output fields).
     #[arg(long, global = true)]
     hex: bool,
@@ -39,7 +42,10 @@ pub struct OutputArgs {
 impl OutputArgs {
     /// Creates a printer for the format selected by the flags, the environment, or `default`.
     pub fn printer(&self, lookup: EnvLookup<'_>, default: OutputFormat) -> anyhow::Result<Printer> {
-        let output = match (self.output, variable(lookup, "OUTPUT", "WRITE_OUT")) {
+        let output = match (
+            self.output.or(self.json.then_some(OutputFormat::Json)),
+            variable(lookup, "OUTPUT", "WRITE_OUT"),
+        ) {
             (None, Some((name, text))) => OutputFormat::from_str(&text, false)
                 .map_err(|_| anyhow!("{name}={text}: must be one of simple, json, table, fields"))?,
             (flag, _) => flag.unwrap_or(default),

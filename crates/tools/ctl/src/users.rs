@@ -78,7 +78,7 @@ impl NewPassword {
             return Ok(password);
         }
         if self.interactive && std::io::stdin().is_terminal() {
-            eprintln!("Password (input is echoed):");
+            return quorate_command::prompt::new_password("the user");
         }
         let mut line = String::new();
         std::io::stdin().read_line(&mut line).context("cannot read the password")?;

@@ -48,7 +48,7 @@ pub async fn clients(
             return Ok(secure.into_iter().chain(plain).collect());
         }
         EndpointTrust::Certificates(Some(file)) => file.clone(),
-        EndpointTrust::Certificates(None) => system_cas()?.to_owned(),
+        EndpointTrust::Certificates(None) => system_cas()?,
     };
     let settings = TlsSettings { trusted_ca_file: Some(ca), ..TlsSettings::default() };
     let connector = TlsConnector::new(PortKind::Client, &settings, None, &[b"h2"])?;

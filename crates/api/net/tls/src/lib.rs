@@ -35,7 +35,7 @@ pub use accept::{TlsAcceptor, common_names_in, common_names_of};
 pub use address::AddressError;
 pub use connect::{TlsConnector, insecure_verifier, verifier_accepting_trusted_ca_certs};
 pub use error::{HandshakeError, TlsError};
-pub use pem::{chain_expiry, file_expiry};
+pub use pem::{chain_expiry, file_expiry, system_certificates};
 pub use reload::RELOAD_CHECK_INTERVAL;
 pub use settings::{PortKind, TlsIdentity, TlsSettings, TlsVersion, TlsVersionRange};
 pub use stream::MaybeTlsStream;

@@ -73,6 +73,23 @@ pub(crate) fn read_trusted(setting: &str, path: &Path) -> Result<Vec<Certificate
     Ok(all_certificates)
 }
 
+/// Returns the CA certificates that the system trusts, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR` if
+/// either variable is set.
+///
+/// # Errors
+/// Returns [`TlsError::Setup`] if there are none. Correct the variables, or configure a CA file.
+pub fn system_certificates() -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let loaded = rustls_native_certs::load_native_certs();
+    if !loaded.certs.is_empty() {
+        return Ok(loaded.certs);
+    }
+    let reason = loaded.errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
+    Err(TlsError::Setup(format!(
+        "an https endpoint requires a CA file to verify the server's certificate, and neither SSL_CERT_FILE \
+         nor the system provides one{reason}"
+    )))
+}
+
 /// Reads the CA certificates in a file or directory into a rustls root store.
 pub(crate) fn read_root_store(setting: &str, path: &Path) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();

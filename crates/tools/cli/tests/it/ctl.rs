@@ -132,11 +132,6 @@ fn invalid_options_are_rejected_without_side_effects() {
     );
     assert!(fixture.ctl_error(&["put", "a", "1", "--cert", "x.pem"]).contains("--cert requires --key"));
     assert!(fixture.ctl_error(&["put", "a", "1", "--endpoints", "h:x"]).contains("is not a valid endpoint"));
-    assert!(
-        fixture
-            .ctl_error(&["put", "a", "1", "--endpoints", "https://127.0.0.1:1"])
-            .contains("requires a CA file")
-    );
     assert_eq!(fixture.ctl(&["get", "a"]), "");
     for arguments in
         [&["ctl"][..], &["ctl", "fly"], &["ctl", "put"], &["ctl", "get", "a", "--fast"], &["cluster"]]
