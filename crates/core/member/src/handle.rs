@@ -236,6 +236,12 @@ impl MemberHandle {
         self.shared.request_bytes_max
     }
 
+    /// Returns the time without a leader after which a member starts an election.
+    #[must_use]
+    pub fn election_timeout(&self) -> Duration {
+        self.shared.election_timeout
+    }
+
     /// Returns a monitor for the requests that are still in flight during shutdown.
     #[must_use]
     pub fn shutdown_drain(&self) -> ShutdownDrain {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_models::keys;
+use quorate_models::{keys, streams};
 use quorate_replica::joining::{JoinRequest, JoinResponse, PeerStatus};
 use quorate_replica::membership::Member;
 use quorate_replica::peering::PeerToken;
@@ -24,6 +24,7 @@ impl MemberHandle {
         let free = tokio::time::timeout(DISK_TIMEOUT, self.blocking(move |_| disk?.free_bytes().ok())).await;
         let (status, (syncs, sync_time)) = (self.status(), self.metrics().log_syncs());
         let full = || status.no_space.then(|| "the disk is full".to_owned());
+        let event_position = streams::last_position(&self.store().read());
         PeerStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             problem: status.failed.clone().or_else(full).unwrap_or_default(),
@@ -34,6 +35,7 @@ impl MemberHandle {
             data_bytes: keys::data_bytes(&self.store().read()),
             syncs,
             sync_micros: sync_time.as_micros() as u64,
+            event_position,
         }
     }
 

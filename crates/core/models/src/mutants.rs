@@ -35,6 +35,8 @@ pub enum Mutant {
     ReclaimTooMuch,
     /// Events are appended even though some chunks of their payload never arrived.
     AppendHalfUploaded,
+    /// A tombstone is missing from its virtual streams.
+    HideTombstone,
     /// Events are imported regardless of what was imported before.
     ImportOutOfTurn,
     /// Some events that a consumer has settled are delivered again.

@@ -66,6 +66,7 @@ mod planted {
         ("skip-users-revision", Mutant::Models(Models::SkipUsersRevision)),
         ("append-twice", Mutant::Models(Models::AppendTwice)),
         ("redeliver-acknowledged-events", Mutant::Models(Models::GiveSettledAgain)),
+        ("hide-tombstone", Mutant::Models(Models::HideTombstone)),
         ("import-out-of-order", Mutant::Models(Models::ImportOutOfTurn)),
         ("reclaim-too-much", Mutant::Models(Models::ReclaimTooMuch)),
         ("append-half-uploaded", Mutant::Models(Models::AppendHalfUploaded)),

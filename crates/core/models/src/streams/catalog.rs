@@ -7,7 +7,7 @@
 //!   for, and still write them all in one step.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use quorate_store::{BodyLocation, MissingLeaf, Tables};
@@ -77,7 +77,7 @@ impl From<MissingLeaf> for MissingLeaves {
 /// because no other command runs meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct LoadedStreams {
-    rows: BTreeMap<Bytes, Option<StreamRow>>,
+    rows: HashMap<Bytes, Option<StreamRow>>,
     /// The number of leading names that [`Self::load`] need not examine again.
     names_done: usize,
 }

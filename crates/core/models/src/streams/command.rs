@@ -157,7 +157,7 @@ pub enum ExpectedState {
     StreamExists,
     /// The stream's last event has this revision.
     Revision(u64),
-    /// The stream has had events at some time. Used for deletion.
+    /// The stream has had events or metadata at some time. Used for deletion.
     EverExisted,
 }
 

@@ -50,6 +50,10 @@ fn block_key(stream: u64, end: u64) -> [u8; 16] {
     (u128::from(stream) << 64 | u128::from(end)).to_be_bytes()
 }
 
+fn block_end(key: &[u8]) -> u64 {
+    u64::from_be_bytes(key[8..].try_into().expect("a block's key has 16 bytes"))
+}
+
 /// Gives the stream's next revision to the event at `position`. The caller must store the row.
 pub(super) fn push(tables: &mut Tables, row: &mut StreamRow, position: u64) {
     row.tail.push(position);
@@ -84,7 +88,7 @@ pub(super) fn lookup(
     if revisions.start < tail_start.min(revisions.end) {
         let (from, to) = (block_key(row.number, revisions.start + 1), block_key(row.number, tail_start + 1));
         tables.walk(STREAMS_INDEX, (&from, Some(&to)), false, &mut |key, block| {
-            let end = u64::from_be_bytes(key[8..].try_into().expect("a block's key has 16 bytes"));
+            let end = block_end(key);
             entries.extend(decode_row::<Positions>(block.row).entries(end).filter(is_requested));
             if end < revisions.end.min(tail_start) {
                 ControlFlow::Continue(())
@@ -95,4 +99,32 @@ pub(super) fn lookup(
     }
     entries.extend(row.tail.entries(row.count).filter(is_requested));
     Ok(entries)
+}
+
+/// Returns the lowest revision of a stream whose event is at `position` or later, or the stream's count if
+/// there is none. It reads one block for each bit of the count.
+pub fn revision_at_position(tables: &Tables, row: &StreamRow, position: u64) -> Result<u64, MissingLeaf> {
+    let first_match = |block: &Positions, end| block.entries(end).find(|entry| entry.position >= position);
+    let tail_start = row.count - row.tail.0.len() as u64;
+    let mut revision = first_match(&row.tail, row.count).map_or(row.count, |entry| entry.revision);
+    if revision > tail_start {
+        return Ok(revision);
+    }
+    // Only a block that ends in `low + 1..=high` can hold a lower match.
+    let (mut low, mut high) = (0, tail_start);
+    while low < high {
+        let middle = low + (high - low) / 2;
+        let (from, to) = (block_key(row.number, middle + 1), block_key(row.number, high + 1));
+        let mut block = None;
+        tables.walk(STREAMS_INDEX, (&from, Some(&to)), false, &mut |key, entry| {
+            block = Some((block_end(key), decode_row::<Positions>(entry.row)));
+            ControlFlow::Break(())
+        })?;
+        match block.map(|(end, block)| (end, first_match(&block, end))) {
+            Some((end, None)) => low = end,
+            Some((_, Some(entry))) => (revision, high) = (entry.revision, middle),
+            None => high = middle,
+        }
+    }
+    Ok(revision)
 }

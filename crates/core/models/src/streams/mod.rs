@@ -39,6 +39,7 @@ pub use command::{
     ExpectedState, ImportedEvent, LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits,
     StreamWrite, StreamsImport, StreamsResult,
 };
+pub use index::revision_at_position;
 pub use model::Streams;
 pub use query::{
     EventBody, EventPage, StoredEvent, event, last_position, missing_event_leaves, read_all, read_stream,
@@ -50,6 +51,9 @@ pub use uploads::{CHUNKS_PER_UPLOAD_MAX, EventChunk, UploadCommand, UploadResult
 /// The number of most recent events, across all streams, whose duplicates are detected by ID regardless of
 /// the expected revision.
 pub const RECENT_EVENTS: u64 = 250_000;
+/// The name prefix of the streams that the server keeps for itself. Clients do not page through such a virtual
+/// stream, so it keeps nothing of a reclaimed event.
+pub const PRIVATE_PREFIX: &str = "$projections-$";
 /// The revision of the tombstone event that ends a permanently deleted stream.
 pub const TOMBSTONE: u64 = i64::MAX as u64;
 /// The truncation revision that marks a soft-deleted stream, which can be written to again.

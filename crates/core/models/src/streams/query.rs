@@ -123,7 +123,8 @@ pub fn missing_event_leaves(
 }
 
 /// Reads `max` revisions of a stream or virtual stream, forward or backward from `revision`. Reclaimed events
-/// are omitted, except that the first event of each stream remains in virtual streams without its content.
+/// are omitted, except in virtual streams that are not [private](super::PRIVATE_PREFIX), where they remain
+/// without their content.
 /// The caller must stay within [`StreamRow::visible`].
 pub fn read_stream(
     tables: &Tables,

@@ -2,8 +2,8 @@
 //! its maximum count or age.
 //!
 //! Only an event's content is freed. Its row and its index entry remain, because they are needed to detect
-//! duplicate appends. A stream's first event also keeps the stream name, for the virtual streams that list
-//! streams. The leader proposes one command per batch of streams and events, with pauses, until it has visited
+//! duplicate appends. An event in a virtual stream also keeps its stream's name, so that its link
+//! remains. The leader proposes one command per batch of streams and events, with pauses, until it has visited
 //! all streams in [`STREAMS_RECLAIMABLE`]. The other streams cost a sweep nothing.
 //!
 //! Invariant: a reclaimed event never becomes readable again, whatever the stream's metadata is later changed

@@ -88,7 +88,7 @@ pub(super) enum Retention {
     /// Nothing remains.
     #[default]
     Nothing,
-    /// The stream name will remain, because this is a stream's first event and virtual streams list it.
+    /// The stream name will remain, so that the virtual streams that list the event have no gaps.
     Name,
     /// The event was reclaimed, and its body contains only the stream name.
     ReducedToName,

@@ -22,6 +22,8 @@ pub struct PeerStatus {
     /// The number of WAL syncs. `sync_micros` is their total duration.
     pub syncs: u64,
     pub sync_micros: u64,
+    /// The position of the newest event that the member has applied.
+    pub event_position: u64,
 }
 
 impl PeerStatus {
@@ -31,7 +33,11 @@ impl PeerStatus {
             .u64(self.committed)
             .u64(self.applied)
             .u64(self.data_bytes);
-        w.u64(self.free_bytes).u64(self.resident_bytes).u64(self.syncs).u64(self.sync_micros)
+        w.u64(self.free_bytes)
+            .u64(self.resident_bytes)
+            .u64(self.syncs)
+            .u64(self.sync_micros)
+            .u64(self.event_position)
     }
 
     pub(super) fn read(r: &mut FieldDecoder<'_>) -> Result<Self, JoinDecodeError> {
@@ -45,6 +51,7 @@ impl PeerStatus {
             resident_bytes: r.u64()?,
             syncs: r.u64()?,
             sync_micros: r.u64()?,
+            event_position: r.u64()?,
         })
     }
 }

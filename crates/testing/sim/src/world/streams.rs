@@ -72,23 +72,15 @@ impl World {
         Ok(())
     }
 
-    /// Checks that each revision of a virtual stream that is still readable leads to the right event.
+    /// Checks that each revision of a virtual stream leads to the right event, even if that was reclaimed.
     fn check_virtual_streams(&self, member: usize, store: &Store) -> CheckResult {
         let node = &self.nodes[member];
         for (name, expected) in &self.oracle.streams.virtual_streams {
             let actual = query_loading_leaves(store, |tables| {
                 let row = streams::stream(tables, name)?.unwrap_or_default();
-                let mut unreclaimed = Vec::new();
-                for &position in expected {
-                    unreclaimed.extend(streams::event(tables, position)?.map(|event| event.position));
-                }
                 let events = streams::read_stream(tables, &row, 0, u64::MAX, false)?;
-                let has_all = unreclaimed
-                    .iter()
-                    .all(|position| events.binary_search_by_key(position, |event| event.position).is_ok());
-                let is_numbered =
-                    events.iter().all(|event| expected.get(event.revision as usize) == Some(&event.position));
-                Ok(row.count == expected.len() as u64 && has_all && is_numbered)
+                let entries = events.iter().map(|event| (event.revision, event.position));
+                Ok(row.count == expected.len() as u64 && entries.eq((0..).zip(expected.iter().copied())))
             });
             ensure!(
                 actual.unwrap_or(node.is_corrupted || node.has_io_errors),

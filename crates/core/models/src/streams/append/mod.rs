@@ -3,7 +3,7 @@
 
 pub(super) mod import;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use quorate_codec::put_varint;
@@ -20,7 +20,7 @@ use super::query::{event_row, last_revision};
 use super::rows::{EventRow, RecentEvent, Retention, StreamRow, StreamsMeta};
 use super::tables::{EVENTS, EVENTS_RECENT, STREAMS_META};
 use super::uploads::UploadRef;
-use super::{RECENT_EVENTS, TOMBSTONE};
+use super::{PRIVATE_PREFIX, RECENT_EVENTS, TOMBSTONE};
 use crate::EntryTimestamps;
 use crate::mutants::planted;
 
@@ -54,7 +54,7 @@ pub(super) struct AppendValidation {
     /// The revision and position of each validated write that turned out to be a duplicate.
     duplicates: Vec<DuplicateWrite>,
     /// The stream rows as they will be after the other validated writes.
-    projected: BTreeMap<Bytes, StreamRow>,
+    projected: HashMap<Bytes, StreamRow>,
     /// The progress of duplicate detection for the next write.
     duplicate_prefix: DuplicatePrefix,
 }
@@ -117,7 +117,7 @@ pub(super) struct Appender<'a> {
     /// The stream rows as they are stored.
     loaded: &'a mut LoadedStreams,
     /// The stream rows that the command has changed.
-    streams: BTreeMap<Bytes, StreamRow>,
+    streams: HashMap<Bytes, StreamRow>,
     /// The upload reference of the next event to be written.
     uploaded: Option<UploadRef>,
 }
@@ -130,7 +130,7 @@ impl<'a> Appender<'a> {
             created: timestamps.wall_time.0,
             meta,
             loaded,
-            streams: BTreeMap::new(),
+            streams: HashMap::new(),
             uploaded: None,
         }
     }
@@ -382,15 +382,21 @@ impl<'a> Appender<'a> {
         self.meta.position += 1;
         let StreamRow { number, count: revision, .. } = *self.entry(stream);
         self.add_to_index(stream);
+        let retention = self.add_to_virtual_streams(event.virtual_streams.iter().chain(extra_streams));
+        self.put(stream, number, event, EventRow { revision, retention, ..self.new_row(event) });
+    }
+
+    /// Adds the newest event to virtual streams, and returns what they need of it once it is reclaimed.
+    fn add_to_virtual_streams<'n>(&mut self, names: impl Iterator<Item = &'n Bytes>) -> Retention {
         let mut retention = Retention::Nothing;
-        for virtual_stream in event.virtual_streams.iter().chain(extra_streams) {
-            self.entry(virtual_stream).is_virtual = true;
-            self.add_to_index(virtual_stream);
-            if revision == 0 {
+        for name in names {
+            self.entry(name).is_virtual = true;
+            self.add_to_index(name);
+            if !name.starts_with(PRIVATE_PREFIX.as_bytes()) {
                 retention = Retention::Name;
             }
         }
-        self.put(stream, number, event, EventRow { revision, retention, ..self.new_row(event) });
+        retention
     }
 
     /// Gives the newest event the next revision of a stream whose [entry](Self::entry) exists.
@@ -409,7 +415,9 @@ impl<'a> Appender<'a> {
         let row = self.entry(name);
         row.is_tombstoned = true;
         let number = row.number;
-        self.put(name, number, event, EventRow { revision: TOMBSTONE, ..self.new_row(event) });
+        let names = event.virtual_streams.iter().filter(|_| !planted!(HideTombstone));
+        let retention = self.add_to_virtual_streams(names);
+        self.put(name, number, event, EventRow { revision: TOMBSTONE, retention, ..self.new_row(event) });
     }
 
     /// Stores the newest event, which belongs to the stream with this name and number.
@@ -447,7 +455,10 @@ impl<'a> Appender<'a> {
 
     fn flush(&mut self) {
         put_meta(self.tables, &self.meta);
-        for (name, row) in std::mem::take(&mut self.streams) {
+        // Sorting makes the order equal on all members, and neighboring rows are faster to insert.
+        let mut changed = Vec::from_iter(std::mem::take(&mut self.streams));
+        changed.sort_unstable_by(|(name, _), (other, _)| name.cmp(other));
+        for (name, row) in changed {
             put_stream(self.tables, &name, self.loaded.get(&name), &row);
         }
     }
@@ -458,7 +469,7 @@ impl<'a> Appender<'a> {
         expected: ExpectedState,
         event: &NewEvent,
     ) -> Result<StreamsResult, MissingLeaves> {
-        self.loaded.load(self.tables, std::iter::once(name))?;
+        self.loaded.load(self.tables, std::iter::once(name).chain(&event.virtual_streams))?;
         if let Some(rejection) = check_expected_state(self.row(name), expected) {
             return Ok(StreamsResult::Rejected { part: AppendPart::Write(0), rejection });
         }
@@ -482,8 +493,7 @@ pub fn check_expected_state(row: Option<&StreamRow>, expected: ExpectedState) ->
         ExpectedState::NoStream if last.is_none() || is_deleted => None,
         ExpectedState::StreamExists if is_deleted => Some(AppendRejection::Deleted),
         // A stream that has only metadata also exists.
-        ExpectedState::StreamExists if row.is_some() => None,
-        ExpectedState::EverExisted if last.is_some() => None,
+        ExpectedState::StreamExists | ExpectedState::EverExisted if row.is_some() => None,
         ExpectedState::Revision(revision) if last == Some(revision) => None,
         _ => Some(AppendRejection::WrongExpectedState(last)),
     }

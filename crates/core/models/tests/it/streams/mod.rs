@@ -21,7 +21,7 @@ use quorate_models::streams::subscriptions::{
 use quorate_models::streams::{
     AppendCommand, AppendPart, AppendRejection, Command, DELETED, EventBody, ExpectedState, LimitsUpdate,
     NewEvent, StreamCheck, StreamLimits, StreamRow, StreamWrite, Streams, StreamsResult, decode, encode,
-    read_all, read_stream, stream,
+    read_all, read_stream, revision_at_position, stream,
 };
 use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, FoldStep, MissingLeaf, Store, StoreConfig, Tables, Unpaced};
@@ -185,15 +185,8 @@ impl StreamsMachine {
         });
         let virtual_streams =
             self.reference.virtual_streams.iter().map(|(name, positions)| (name, positions.clone()));
-        // Virtual streams retain the first event of each stream, for its name.
-        let firsts: BTreeSet<u64> = self
-            .reference
-            .streams
-            .values()
-            .filter_map(|stream| stream.events.first())
-            .map(|(_, position)| *position)
-            .collect();
-        let removed_from_virtual: BTreeSet<u64> = removed.difference(&firsts).copied().collect();
+        // Virtual streams have no gaps, whatever is reclaimed.
+        let removed_from_virtual = BTreeSet::new();
         let streams = streams.map(|(name, positions)| (name, positions, &removed));
         let virtual_streams =
             virtual_streams.map(|(name, positions)| (name, positions, &removed_from_virtual));
@@ -209,6 +202,15 @@ impl StreamsMachine {
             };
             assert_eq!(positions_of(0, u64::MAX, false), readable(&mut positions.iter()), "{name:?}");
             let middle = row.count / 2;
+            // The revisions before an imported gap have no position.
+            for &position in
+                positions.iter().step_by(positions.len() / 7 + 1).filter(|position| **position > 0)
+            {
+                for target in [position, position + 1] {
+                    let found = self.read(|tables| revision_at_position(tables, &row, target));
+                    assert_eq!(found, positions.partition_point(|other| *other < target) as u64, "{name:?}");
+                }
+            }
             assert_eq!(
                 positions_of(middle, 3, false),
                 readable(&mut positions.iter().skip(middle as usize).take(3))

@@ -67,7 +67,7 @@ fn check_expected_state(
         ExpectedState::NoStream => last.is_none() || deleted,
         ExpectedState::StreamExists if deleted => return Some(AppendRejection::Deleted),
         ExpectedState::StreamExists => stream.is_some(),
-        ExpectedState::EverExisted => last.is_some(),
+        ExpectedState::EverExisted => stream.is_some(),
         ExpectedState::Revision(revision) => last == Some(revision),
     };
     (!met).then_some(AppendRejection::WrongExpectedState(last))
@@ -102,12 +102,13 @@ impl ReferenceStreams {
         self.now = timestamps.wall_time.0;
         match command.without_auth() {
             Command::Append(append) => self.append(append),
-            Command::Tombstone { stream, expected, .. } => {
+            Command::Tombstone { stream, expected, event } => {
                 if let Some(rejection) = check_expected_state(self.streams.get(stream), *expected) {
                     return StreamsResult::Rejected { part: AppendPart::Write(0), rejection };
                 }
                 self.position += 1;
                 self.streams.entry(stream.clone()).or_default().tombstoned = true;
+                self.add_to_virtual_streams(&event.virtual_streams);
                 StreamsResult::Done { position: self.position, revisions: vec![Some(TOMBSTONE)] }
             }
             Command::Upload(upload) => self.upload(upload, timestamps),
@@ -192,6 +193,7 @@ impl ReferenceStreams {
             updated.position += 1;
             if imported.revision == TOMBSTONE {
                 stream.tombstoned = true;
+                updated.add_to_virtual_streams(&imported.event.virtual_streams);
                 continue;
             }
             if imported.revision > count {
@@ -352,6 +354,13 @@ impl ReferenceStreams {
         }
         self.apply_metadata(write.metadata_for.as_ref());
         Ok(None)
+    }
+
+    /// Adds the newest event to virtual streams.
+    fn add_to_virtual_streams(&mut self, names: &[Bytes]) {
+        for name in names {
+            self.virtual_streams.entry(name.clone()).or_default().push(self.position);
+        }
     }
 
     fn apply_metadata(&mut self, metadata_for: Option<&LimitsUpdate>) {
