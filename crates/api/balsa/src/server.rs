@@ -56,6 +56,11 @@ pub struct Settings {
     /// If set, the node rejects join requests and does not join a cluster that adds it to its member list. If
     /// [`Settings::token`] is set, a client that presents the token can still add nodes.
     pub closed: bool,
+    /// Whether the operator chose this node to bootstrap the cluster. Without that, a node refuses to bootstrap
+    /// with the restored data of several nodes, because each of them would lead a cluster of its own.
+    pub is_first_node: bool,
+    /// Forces a single-node cluster from this node's data, after a majority is permanently lost.
+    pub force_new_cluster: bool,
     /// The prefix prepended to every key.
     pub key_prefix: String,
     /// The token that requests must present. If it is set, the HTTP port does not serve the etcd API, because
@@ -89,6 +94,8 @@ impl Settings {
             join: Vec::new(),
             voter: true,
             closed: false,
+            is_first_node: false,
+            force_new_cluster: false,
             key_prefix: crate::Config::default().prefix,
             token: None,
             http_tls: TlsSettings::default(),
@@ -118,6 +125,7 @@ impl Settings {
         config.member.initial_cluster_token = token.to_owned();
         config.member.checkpoint_entries = self.snapshot_entries;
         config.member.learners_max = LEARNERS_MAX;
+        config.member.force_new_cluster = self.force_new_cluster;
         config.member.join_policy = match self.closed {
             false => JoinPolicy::Anyone,
             true if self.token.is_some() => JoinPolicy::Named,
@@ -150,6 +158,7 @@ pub fn start(
 ) -> Result<Server, StartError> {
     settings.check()?;
     reject_etcd_data(&settings.volume_dir, "balsa")?;
+    check_first_node_is_chosen(settings)?;
     let token = bootstrap_token(&settings.volume_dir).map_err(|source| {
         let what = format!("the directory {}", settings.volume_dir.display());
         quorate_member::StartError::Io { context: what, source }
@@ -164,7 +173,7 @@ pub fn start(
     // Show the operator a textbook Raft election, which begins with a full election timeout.
     member.early_first_election = false;
     member.log_retained_bytes = settings.log_retained_bytes;
-    if !settings.join.is_empty() {
+    if !settings.join.is_empty() && !settings.force_new_cluster {
         let scheme = if raft_https { "https" } else { "http" };
         let peers = settings.join.iter().map(|address| format!("{scheme}://{address}"));
         let join = JoinConfig::new(peers);
@@ -196,6 +205,17 @@ pub fn start(
     });
     let exporter = TraceExporter::from_config(&validated)?;
     Server::compose(ServerParts { validated, member, listen, api_binder, exporter, shared })
+}
+
+/// Refuses to bootstrap with the restored data of several nodes, unless the operator chose this node.
+fn check_first_node_is_chosen(settings: &Settings) -> Result<(), quorate_member::StartError> {
+    let Some(restored) = quorate_member::read_restored_data(&settings.volume_dir)? else { return Ok(()) };
+    let is_decided = settings.is_first_node || settings.force_new_cluster || !settings.join.is_empty();
+    if is_decided || !restored.members.is_empty() || restored.former_peers.len() <= 1 {
+        return Ok(());
+    }
+    let advice = "set RAFT_BOOTSTRAP=true on one node, and RAFT_JOIN=<that node's raft address> on the others";
+    Err(quorate_member::RestoredDataError::FirstMemberNotChosen { advice }.into())
 }
 
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.

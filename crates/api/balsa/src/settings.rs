@@ -42,8 +42,9 @@ impl BalsaEnvironment {
         settings.http_advertise = format!("{http_host}:{http_port}");
         settings.raft_advertise = format!("{raft_host}:{raft_port}");
         settings.join = reader.join();
-        reader.check_bootstrap_flag(!settings.join.is_empty());
+        settings.is_first_node = reader.bootstrap_flag(!settings.join.is_empty());
         settings.voter = reader.voter(!settings.join.is_empty());
+        settings.force_new_cluster = reader.flag("RAFT_FORCE_NEW_CLUSTER").unwrap_or(false);
         settings.closed = reader.flag("RAFT_CLOSED").unwrap_or(false);
         if let Some(prefix) = reader.text("KEY_PREFIX") {
             settings.key_prefix = prefix;
@@ -190,8 +191,10 @@ impl EnvReader<'_> {
         }
     }
 
-    fn check_bootstrap_flag(&mut self, joins: bool) {
-        match self.flag("RAFT_BOOTSTRAP") {
+    /// Returns whether `RAFT_BOOTSTRAP` is set to true.
+    fn bootstrap_flag(&mut self, joins: bool) -> bool {
+        let bootstraps = self.flag("RAFT_BOOTSTRAP");
+        match bootstraps {
             Some(true) if joins => self.report_problem(
                 "RAFT_BOOTSTRAP=true bootstraps a new cluster, but RAFT_JOIN joins an existing one: set \
                  only one of them"
@@ -203,6 +206,7 @@ impl EnvReader<'_> {
             ),
             _ => {}
         }
+        bootstraps == Some(true)
     }
 
     fn voter(&mut self, joins: bool) -> bool {

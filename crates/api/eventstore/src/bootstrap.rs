@@ -11,6 +11,9 @@
 //!   abandoned the proposal.
 //!
 //! Any two majorities share a node, so at most one set is bootstrapped.
+//!
+//! If a node has restored data, only such nodes propose. Nodes without data count toward the majority, but
+//! join the cluster afterwards instead of bootstrapping it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -61,6 +64,9 @@ pub struct BootstrapState {
     /// A read-only node never bootstraps and does not count toward a majority.
     #[serde(default)]
     pub is_read_only: bool,
+    /// The digest of the restored data with which the node would bootstrap, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<String>,
     /// The number of rounds for which the node has held its vote, or has seen a majority without voting.
     #[serde(skip)]
     pub rounds: u32,
@@ -81,6 +87,11 @@ pub enum BootstrapStep {
 pub enum DiscoveryError {
     #[error("the gossip seeds belong to two different clusters, {0} and {1}; list the nodes of only one")]
     TwoClusters(String, String),
+    #[error(
+        "this node and {0} were restored from different backups or with different options; restore the same \
+         backup on all nodes"
+    )]
+    DifferentBackups(String),
 }
 
 impl BootstrapState {
@@ -114,22 +125,31 @@ impl BootstrapState {
             .filter(|published| !published.is_read_only)
             .map(|published| (&published.own, published))
             .collect();
+        let has_other_backup = |peer: &&&Self| peer.restored.is_some() && peer.restored != self.restored;
+        if let Some(peer) = others.values().find(has_other_backup).filter(|_| self.restored.is_some()) {
+            return Err(DiscoveryError::DifferentBackups(peer.own.clone()));
+        }
+        let lacks_data = others.values().any(|peer| has_other_backup(&peer));
         self.peers = others.keys().copied().chain([&self.own]).cloned().collect();
         self.rounds = self.rounds.saturating_add(1);
         let vote = match &self.vote {
             _ if self.is_read_only => None,
-            None => self.choose_vote(&others, size, random),
+            None => self.choose_vote(&others, size, random, lacks_data),
             Some(own_vote) if own_vote.proposer != self.own => {
                 let is_abandoned =
                     others.get(&own_vote.proposer).is_some_and(|published| published.vote != self.vote);
                 (!is_abandoned).then(|| own_vote.clone())
             }
+            Some(_) if lacks_data => None,
             Some(own_vote) => {
                 let rest =
                     own_vote.initial_members.iter().filter(|initial_member| **initial_member != self.own);
                 let mut votes = rest.map(|initial_member| others.get(initial_member)?.vote.as_ref());
                 if votes.clone().all(|vote| vote == Some(own_vote)) {
-                    return Ok(BootstrapStep::Bootstrap(own_vote.initial_members.clone()));
+                    let has_same_data =
+                        |url: &&String| others.get(url).is_none_or(|peer| peer.restored == self.restored);
+                    let members = own_vote.initial_members.iter().filter(has_same_data);
+                    return Ok(BootstrapStep::Bootstrap(members.cloned().collect()));
                 }
                 let yields = votes.any(|vote| vote.is_some_and(|vote| vote.proposer < self.own));
                 (!yields && self.rounds < VOTE_ROUNDS).then(|| own_vote.clone())
@@ -142,16 +162,19 @@ impl BootstrapState {
     }
 
     /// Chooses the vote of a node that has none: another node's proposal, or its own if it has the lowest
-    /// address.
+    /// address. `lacks_data` means that another node has restored data and this one has none.
     fn choose_vote(
         &mut self,
         others: &BTreeMap<&String, &Self>,
         size: usize,
         random: u64,
+        lacks_data: bool,
     ) -> Option<BootstrapVote> {
+        let is_restore = lacks_data || self.restored.is_some();
+        let may_propose = |peer: &Self| peer.restored.is_some() == is_restore;
         let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
         let mut proposals =
-            others.values().filter_map(|peer| peer.vote.as_ref().filter(|vote| vote.proposer == peer.own));
+            others.values().filter_map(|peer| peer.vote.as_ref().filter(|vote| vote.proposer == peer.own && may_propose(peer)));
         if let Some(proposal) = proposals.find(|candidate| {
             candidate.initial_members.contains(&self.own) && is_majority(&candidate.initial_members)
         }) {
@@ -160,14 +183,14 @@ impl BootstrapState {
         let unvoted = || others.values().filter(|peer| peer.vote.is_none() && peer.peers.contains(&self.own));
         let initial_members =
             std::iter::once(&self.own).chain(unvoted().map(|peer| &peer.own)).take(size).cloned().collect();
-        if !is_majority(&initial_members) {
+        if lacks_data || !is_majority(&initial_members) {
             self.rounds = 0;
             return None;
         }
         let wait = match () {
             // That node should propose first, but it may reach fewer nodes than this one, so the wait is
             // limited.
-            () if unvoted().any(|peer| peer.own < self.own) => 2 * GRACE_ROUNDS,
+            () if unvoted().any(|peer| peer.own < self.own && may_propose(peer)) => 2 * GRACE_ROUNDS,
             () if initial_members.len() < size => GRACE_ROUNDS,
             () => 0,
         };
@@ -288,6 +311,29 @@ mod tests {
                 );
             }
         }
+    }
+
+    /// Runs rounds until a node bootstraps, and returns its number and the initial members.
+    fn first_bootstrap(nodes: &mut [BootstrapState]) -> Result<(usize, usize), DiscoveryError> {
+        for round in 0..100 {
+            for me in 0..nodes.len() {
+                let published = nodes.to_vec();
+                if let BootstrapStep::Bootstrap(members) = nodes[me].process_round(&published, 3, round)? {
+                    return Ok((me, members.len()));
+                }
+            }
+        }
+        panic!("no node bootstraps");
+    }
+
+    #[test]
+    fn only_nodes_with_the_restored_data_bootstrap() {
+        let restored = |number, digest: &str| BootstrapState { restored: Some(digest.to_owned()), ..node(number) };
+        assert_eq!(first_bootstrap(&mut [restored(0, "a"), restored(1, "a"), restored(2, "a")]), Ok((0, 3)));
+        assert_eq!(first_bootstrap(&mut [node(0), restored(1, "a"), restored(2, "a")]), Ok((1, 2)));
+        assert_eq!(first_bootstrap(&mut [node(0), node(1), restored(2, "a")]), Ok((2, 1)));
+        let mixed = first_bootstrap(&mut [restored(0, "a"), node(1), restored(2, "b")]);
+        assert!(matches!(mixed, Err(DiscoveryError::DifferentBackups(_))), "{mixed:?}");
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_member::{LOCK_FILE, PeerTls};
+use quorate_member::{LOCK_FILE, PeerTls, RESTORED_FILE};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
 use quorate_tls::{PortKind, TlsError};
@@ -222,6 +222,10 @@ impl ServerConfig {
     /// Returns whether the data directory contains member data.
     pub fn has_data(&self) -> bool {
         let Some(data_dir) = &self.member.data_dir else { return false };
+        // Restored data belongs to no member yet, so the server finds its cluster as a new one does.
+        if data_dir.join(RESTORED_FILE).exists() {
+            return false;
+        }
         // A failed start leaves behind generated certificates, the lock file and the bootstrap vote. These do
         // not count as data.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {

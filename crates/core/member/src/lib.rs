@@ -29,10 +29,11 @@ pub use metrics::Metrics;
 pub use observer::{EventReceiver, Observer, observer};
 pub use quorate_disk::{MemoryDisk, create_private_dir};
 pub use quorate_ids::UnsupportedFormat;
+pub use quorate_replica::opening::{RESTORED_FILE, RestoredData, backed_up_members};
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use runtime::{
     BootstrapError, HttpConnection, InitialMembers, LOCK_FILE, PeerHttp, RunningMember, StartError,
-    StopReason, StoppedMember, StoppedMemberError, bootstrap_from_backup, bootstrap_from_commands,
+    StopReason, StoppedMember, StoppedMemberError, RESTORING_FILE, RestoredDataError, install_backup, install_commands, read_restored_data, write_restored_data, bootstrap_from_backup, bootstrap_from_commands,
     check_data_format, enable_inline_stages, has_data, lock_dir, start, with_current_subscriber,
 };
 pub use shutdown_drain::ShutdownDrain;

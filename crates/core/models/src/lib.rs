@@ -17,6 +17,7 @@
 pub mod accounts;
 mod auth_records;
 mod budget;
+pub mod bump;
 mod encoding;
 mod expiry_clock;
 pub mod feed;

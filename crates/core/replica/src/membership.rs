@@ -103,12 +103,23 @@ pub fn cluster_id(members: impl IntoIterator<Item = MemberId>) -> ClusterId {
 
 /// Computes the ID of a cluster that is bootstrapped with initial data, of which `digest` is a hash.
 /// Bootstraps with different data, or with none, thus produce different clusters even if their settings are
-/// equal. The result is never 0.
+/// equal. The low 32 bits depend only on the data (see [`was_bootstrapped_with`]). The result is never 0.
 #[must_use]
 pub fn cluster_id_with_data(members: impl IntoIterator<Item = MemberId>, digest: &[u8]) -> ClusterId {
     let mut bytes = cluster_id(members).0.to_be_bytes().to_vec();
     bytes.extend_from_slice(digest);
-    ClusterId(first_eight_bytes(&bytes).max(1))
+    ClusterId((first_eight_bytes(&bytes) << 32) | data_tag(digest))
+}
+
+/// Returns whether `cluster` was bootstrapped with the data of which `digest` is a hash, whatever its members
+/// were. It detects mistakes, and is wrong for one unrelated cluster in 2^32.
+#[must_use]
+pub fn was_bootstrapped_with(cluster: ClusterId, digest: &[u8]) -> bool {
+    cluster.0 & u64::from(u32::MAX) == data_tag(digest)
+}
+
+fn data_tag(digest: &[u8]) -> u64 {
+    (first_eight_bytes(digest) >> 32).max(1)
 }
 
 fn first_eight_bytes(text: &[u8]) -> u64 {

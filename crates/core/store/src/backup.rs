@@ -96,6 +96,12 @@ impl Backup {
         self.manifest.encode()
     }
 
+    /// Returns the member from which the backup was taken.
+    #[must_use]
+    pub fn source(&self) -> MemberIdentity {
+        self.manifest.identity
+    }
+
     /// Reads the entire backup and verifies its checksums.
     pub fn verify(self) -> Result<(), BackupError> {
         self.for_each_chunk(|_, _| Ok(()))

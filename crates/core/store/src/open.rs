@@ -80,6 +80,29 @@ impl Store {
         Some(Manifest::read(disk, generation).ok()??.manifest.meta.applied_index)
     }
 
+    /// Returns the owner and the metadata of a generation's checkpoint, without loading the tables.
+    pub fn read_checkpoint(
+        disk: &dyn Disk,
+        generation: u64,
+    ) -> Result<(MemberIdentity, CheckpointMeta), OpenError> {
+        let Manifest { identity, meta, .. } = existing_manifest(disk, generation)?;
+        Ok((identity, meta))
+    }
+
+    /// Gives a store that is not open to the member `identity`, and replaces the caller's part of its
+    /// checkpoint metadata. The change is atomic and durable, and rewrites only the manifest.
+    pub fn reassign(
+        disk: &dyn Disk,
+        generation: u64,
+        identity: MemberIdentity,
+        metadata: bytes::Bytes,
+    ) -> Result<(), OpenError> {
+        let mut manifest = existing_manifest(disk, generation)?;
+        (manifest.identity, manifest.meta.metadata) = (identity, metadata);
+        manifest.counter += 1;
+        Ok(manifest.commit(disk)?)
+    }
+
     /// Creates an empty store on an in-memory disk, for tests and memory-only members.
     #[must_use]
     pub fn in_memory() -> Self {
@@ -141,6 +164,11 @@ impl Store {
         }
         Ok(())
     }
+}
+
+fn existing_manifest(disk: &dyn Disk, generation: u64) -> Result<Manifest, OpenError> {
+    let loaded = Manifest::read(disk, generation)?;
+    loaded.map(|loaded| loaded.manifest).ok_or_else(|| OpenError::Missing { dir: generation_dir(generation) })
 }
 
 fn ignore_not_found(error: std::io::Error) -> std::io::Result<()> {

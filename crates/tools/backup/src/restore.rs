@@ -144,7 +144,7 @@ fn restore_from_backup(args: &RestoreArgs, target: &NewMember) -> anyhow::Result
     );
     let backup = Backup::open(File::open(from)?).with_context(|| from.display().to_string())?;
     let index = backup.meta().applied_index;
-    restore_backup(backup, target)?;
+    restore_backup(backup, target, 0)?;
     if args.etcd2 {
         ProtocolMarker::new(ETCD2_PROTOCOL).write(&target.data_dir)?;
     }

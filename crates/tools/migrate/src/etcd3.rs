@@ -70,6 +70,9 @@ pub struct Etcd3Data {
     pub members: Vec<Etcd3Member>,
     /// The member that owns the data directory, or `None` for a snapshot.
     pub owner: Option<WalOwner>,
+    /// Whether the log contains only the initial members, as after `etcdutl snapshot restore`. The cluster has
+    /// then written nothing to this directory.
+    pub is_unstarted: bool,
     /// Warnings for the user about skipped data, one sentence each.
     pub notes: Vec<String>,
 }
@@ -146,7 +149,8 @@ pub fn open_data_dir(dir: &Path, wal: Option<&Path>) -> Result<Etcd3Data, Error>
     if !file.is_file() {
         return Err(Error::NoKeys { dir: dir.to_owned() });
     }
-    let default_wal = file.parent().and_then(Path::parent).unwrap_or(dir).join("wal");
+    let member_dir = file.parent().and_then(Path::parent).unwrap_or(dir);
+    let default_wal = member_dir.join("wal");
     let wal_dir = wal.unwrap_or(&default_wal);
     in_use::ensure_not_in_use(wal_dir)?;
     let database = snapshot::open(&file, false).map_err(Error::database(&file))?;
@@ -154,6 +158,15 @@ pub fn open_data_dir(dir: &Path, wal: Option<&Path>) -> Result<Etcd3Data, Error>
     let applied = keys.meta_u64(CONSISTENT_INDEX)?;
     let log = wal::read(wal_dir, applied, &mut keys.notes)?;
     keys.owner = log.owner;
+    // A restore by etcdctl 3.4 leaves the members of the old cluster in the database. etcd ignores them, and
+    // takes its members from the log and the v2 store.
+    if let Some(initial_members) = members::unstarted_members(&log) {
+        (keys.members, keys.is_unstarted) = (initial_members, true);
+    } else if keys.members.len() > 1
+        && let Some(current) = crate::etcd2::member_ids(member_dir, wal_dir)
+    {
+        keys.members.retain(|member| current.contains(&member.id));
+    }
     let is_missing = |request: RaftRequest| request.mutation.is_some_and(|change| !keys.reflects(&change));
     let missing = log.entries.iter().filter(|entry| {
         entry.index > applied
@@ -208,6 +221,7 @@ impl Etcd3Data {
             auth,
             members: members::members(&database, file)?,
             owner: None,
+            is_unstarted: false,
             notes: Vec::new(),
             database,
         };
@@ -260,8 +274,14 @@ impl Etcd3Data {
 
     /// Returns the next change, or `None` after the last one.
     pub fn next_change(&mut self) -> Result<Option<KeyChange>, Error> {
-        let entry = self.changes.next(&self.database).map_err(Error::database(&self.file))?;
-        let Some(entry) = entry else { return Ok(None) };
+        let entry = loop {
+            match self.changes.next(&self.database).map_err(Error::database(&self.file))? {
+                None => return Ok(None),
+                // `--bump-revision` leaves an empty record at the new revision, which it marks as compacted.
+                Some(entry) if entry.value.is_empty() => {}
+                Some(entry) => break entry,
+            }
+        };
         let malformed = |what, reason: String| Corruption::malformed(what, reason).at(&self.file, 0);
         let revision_key = RevisionKey::decode(&entry.key).ok_or_else(|| {
             malformed("a revision", format!("{:02x?}", &entry.key[..entry.key.len().min(18)]))

@@ -28,6 +28,8 @@ With only these set, a node without data bootstraps and leads its own cluster un
   RAFT_JOIN           comma-separated raft addresses (host:port) of a running cluster; a node without data
                       sends its join request to these
   RAFT_BOOTSTRAP      true: bootstrap a cluster (default without RAFT_JOIN); false: only join one
+  RAFT_FORCE_NEW_CLUSTER  true: after a permanent loss of quorum, remove all other nodes and continue with this
+                      node's data; set it for one start only
   RAFT_VOTER          with RAFT_JOIN: false keeps the node a learner (default true)
   RAFT_CLOSED         true: reject join requests from nodes and merge requests from other clusters; /join then
                       requires HTTP_TOKEN (default false). See docs/tls.md on restricting access to the raft port

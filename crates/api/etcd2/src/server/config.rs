@@ -91,6 +91,8 @@ pub struct Config {
     pub read_timeout: Duration,
     /// If set, the machine admits no other machines and accepts no cluster changes on its peer port.
     pub closed: bool,
+    /// Forces a single-machine cluster from this machine's data, after a majority is permanently lost.
+    pub force_new_cluster: bool,
     /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// Where to export request traces. `None` disables tracing.
@@ -175,6 +177,7 @@ impl Config {
             cluster: ClusterSettings::default(),
             read_timeout: Duration::from_secs(300),
             closed: false,
+            force_new_cluster: false,
             console: String::new(),
             traces: None,
             forward: false,
@@ -252,6 +255,7 @@ impl Config {
         config.member.election_timeout = self.election_timeout;
         config.member.checkpoint_entries = self.checkpoint_entries;
         config.member.learners_max = STANDBYS_MAX;
+        config.member.force_new_cluster = self.force_new_cluster;
         config.member.join_policy = if self.closed { JoinPolicy::AddedOnly } else { JoinPolicy::Anyone };
         config.member.initial_cluster_token = random_token();
         config

@@ -95,7 +95,7 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
     if !is_new {
         peers.extend(stored_peers);
     }
-    if !peers.is_empty() {
+    if !peers.is_empty() && !config.force_new_cluster {
         let attempts = u32::try_from(config.join_attempts).unwrap_or(u32::MAX);
         member.join = Some(JoinConfig {
             // Join as a standby. The leader decides whether the active size allows another voter.

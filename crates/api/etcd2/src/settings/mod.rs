@@ -71,6 +71,7 @@ pub fn machine_config(values: &FlagValues) -> Result<Config, MachineError> {
     };
     config.console = values.text("console").to_owned();
     config.closed = values.bool("closed");
+    config.force_new_cluster = values.bool("force-new-cluster");
     config.forward = values.bool("forward");
     config.history_events = Some(values.count("history-window")).filter(|events| *events > 0);
     config.quota_bytes = values.count("quota-bytes");

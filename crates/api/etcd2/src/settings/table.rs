@@ -161,6 +161,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     flag("console", Text, "", quorate_server::settings::CONSOLE_HELP),
     flag(
+        "force-new-cluster",
+        Bool,
+        "false",
+        "Disaster recovery after a permanent loss of quorum: remove all other machines and continue with this \
+         machine's data. Use it for one start only. Unlike -force, it deletes no data.",
+    ),
+    flag(
         "closed",
         Bool,
         "false",

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{
-    Backup, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, create_private_dir,
+    InitialMembers, RestoredData, bootstrap_from_commands, create_private_dir,
 };
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
@@ -33,8 +33,8 @@ pub struct NewMember {
     pub name: String,
     /// The URLs at which the member's peers will reach it, separated by commas.
     pub peer_url: String,
-    /// All initial members including this one, in the format of `initial-cluster`. `None` means this member
-    /// alone.
+    /// All initial members including this one, in the format of `initial-cluster`. With `None`, a restored member
+    /// takes them from its settings at its first start, and a migrated member is alone.
     pub initial_cluster: Option<String>,
     /// The token that distinguishes clusters bootstrapped with the same names and URLs.
     pub initial_cluster_token: String,
@@ -83,14 +83,16 @@ impl NewMember {
     /// - Any other error: correct the name, peer URL or initial members.
     pub fn check(&self) -> Result<(), MigrateError> {
         self.check_settings()?;
-        match std::fs::read_dir(&self.data_dir) {
-            Ok(mut entries) => match entries.next() {
-                None => Ok(()),
-                Some(_) => Err(MigrateError::NotEmpty(self.data_dir.clone())),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(MigrateError::io("reading", &self.data_dir)(error)),
-        }
+        super::restored_dir::check_available(&self.data_dir)
+    }
+
+    /// Returns the description of restored data with the hash `data_digest`.
+    pub(super) fn restored_data(&self, data_digest: [u8; 32]) -> Result<RestoredData, MigrateError> {
+        self.check_settings()?;
+        let digest = Sha256::new().chain_update(data_digest).chain_update(&self.initial_cluster_token);
+        let listed = if self.initial_cluster.is_some() { self.members()? } else { Vec::new() };
+        let pairs = listed.iter().flat_map(|member| member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+        Ok(RestoredData { digest: digest.finalize().into(), members: pairs.collect(), former_peers: Vec::new() })
     }
 
     pub(super) fn check_settings(&self) -> Result<(), MigrateError> {
@@ -166,21 +168,6 @@ pub(super) fn create_data_dir(
     })
 }
 
-/// Creates the data directory of an initial member from a backup. Initial members restored from the same
-/// backup form one cluster. Blocks until the directory is durable.
-///
-/// # Errors
-/// Returns a [`MigrateError`] if the settings are invalid, the directory is not empty, the backup cannot be
-/// loaded, or I/O fails. A partial data directory is never left in place, so fix the cause and call it again.
-pub fn restore_backup(backup: Backup, new_member: &NewMember) -> Result<(), MigrateError> {
-    new_member.check()?;
-    let initial_members = new_member
-        .initial_members(IdSource::WithData { digest: Sha256::digest(backup.manifest()).into() })?;
-    create_atomically(new_member, |dir| {
-        Ok(bootstrap_from_backup(&member_config(dir, None, new_member), initial_members, backup)?)
-    })
-}
-
 /// Lets `fill` populate a staging directory, then renames it to the data directory.
 fn create_atomically(
     new_member: &NewMember,
@@ -198,7 +185,7 @@ fn create_atomically(
     Ok(())
 }
 
-fn parent(dir: &Path) -> &Path {
+pub(super) fn parent(dir: &Path) -> &Path {
     dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

@@ -18,7 +18,7 @@ use quorate_migrate::etcd3;
 use quorate_server::data_dir::has_quorate_data;
 
 use super::MigrateError;
-use super::bootstrap::{CommandStream, IdSource, NewMember, bootstrap_in, create_staging_dir, sync_path};
+use super::bootstrap::{create_staging_dir, sync_path};
 
 const STAGING_DIR: &str = "taking-over";
 const COMMITTED_DIR: &str = "taken-over";
@@ -37,20 +37,19 @@ pub(super) fn check_no_quorate_data(data_dir: &Path, wal_dir: Option<&Path>) -> 
     Ok(())
 }
 
-/// Bootstraps `new_member` inside its existing data directory. Blocks until the data is durable.
-pub(super) fn bootstrap(
-    new_member: &NewMember,
+/// Creates a member's data inside the existing `data_dir`. `fill` writes it to the staging directories of the
+/// data and, if there is a `wal_dir`, of the log. Blocks until the data is durable.
+pub(super) fn create(
+    data_dir: &Path,
     wal_dir: Option<&Path>,
-    ids: IdSource,
-    commands: &mut CommandStream<'_>,
+    fill: impl FnOnce(&Path, Option<&Path>) -> Result<(), MigrateError>,
 ) -> Result<(), MigrateError> {
-    let data_dir = &new_member.data_dir;
     let staging = data_dir.join(STAGING_DIR);
     let lock = create_staging_dir(&staging)?;
     let log = wal_dir.map(|dir| dir.join(STAGING_DIR));
     let log_lock = log.as_deref().map(create_staging_dir).transpose()?;
     let revision = etcd3::last_revision(data_dir)?.unwrap_or(0);
-    bootstrap_in(&staging, log.as_deref(), new_member, ids, commands)?;
+    fill(&staging, log.as_deref())?;
     let revision_file = staging.join(REVISION_FILE);
     std::fs::write(&revision_file, format!("{REVISION_PREFIX}{revision}\n"))
         .map_err(MigrateError::io("writing", &revision_file))?;

@@ -4,12 +4,13 @@
 //! [`migrate`] imports the key tree of etcd 0.4 or of the v2 API, and [`restore()`] imports the keys of etcd 3.
 //! etcd's own files are only read, and an existing target is never modified, so a second run is rejected.
 //!
-//! Internally, `bootstrap` creates the directory and `takeover` runs the migration when a server starts.
+//! Internally, `bootstrap` and `restored_dir` create the directory, and `takeover` runs the migration when a server starts.
 
 mod bootstrap;
 mod commands;
 mod in_place;
 mod restore;
+mod restored_dir;
 mod takeover;
 
 use std::io;
@@ -24,8 +25,9 @@ use quorate_server::marker::{ETCD2_PROTOCOL, MarkerError, ProtocolMarker};
 use self::bootstrap::{IdSource, create_data_dir};
 use self::commands::ImportCommands;
 
-pub use self::bootstrap::{NewMember, restore_backup};
+pub use self::bootstrap::NewMember;
 pub use self::restore::{RestoreStats, RevisionOptions, restore, restore_in_place};
+pub use self::restored_dir::restore_backup;
 pub use self::takeover::TakeoverError;
 pub(crate) use self::takeover::take_over;
 pub use quorate_member::{BACKUP_MAGIC, Backup, BackupError};
@@ -79,10 +81,10 @@ pub struct MigrationStats {
 #[derive(Debug, thiserror::Error)]
 pub enum MigrateError {
     /// The target directory already has contents.
-    #[error("{dir} is not empty and was left unchanged; specify a directory that does not exist", dir = .0.display())]
+    #[error("{dir} is not empty and was left unchanged; move it away, or specify an empty directory", dir = .0.display())]
     NotEmpty(PathBuf),
     /// Another migration to the same directory is running.
-    #[error("another migration to {dir} is in progress", dir = .0.display())]
+    #[error("another restore or migration to {dir} is in progress", dir = .0.display())]
     InProgress(PathBuf),
     /// A path that the migration needs is occupied by something that no migration created.
     #[error(
@@ -102,6 +104,9 @@ pub enum MigrateError {
     /// etcd's data cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
+    /// The backup cannot be read.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
     /// An interrupted migration was started by a version with another data format.
     #[error(transparent)]
     Format(#[from] quorate_member::UnsupportedFormat),
@@ -124,7 +129,7 @@ pub enum MigrateError {
     )]
     NotInCluster { name: String, own_urls: String, cluster: String },
     /// The new member could not be bootstrapped with the data.
-    #[error("cannot bootstrap the new member with the data: {0}")]
+    #[error("cannot write the data: {0}")]
     Bootstrap(#[from] BootstrapError),
 }
 

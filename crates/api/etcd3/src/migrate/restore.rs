@@ -6,6 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_ids::Revision;
+use quorate_member::{install_commands, write_restored_data};
 use quorate_migrate::etcd3::{AuthState, Etcd3Data, KeyChange};
 use quorate_models::ModelId;
 use quorate_models::accounts::{UsersChange, UsersState};
@@ -15,9 +16,9 @@ use quorate_models::keys::{
 };
 use sha2::{Digest, Sha256};
 
-use super::bootstrap::{CommandStream, IdSource, NewMember, check_command_size, create_data_dir};
+use super::bootstrap::{CommandStream, NewMember, check_command_size};
 use super::commands::{CHUNK_BYTES, OVERHEAD_BYTES};
-use super::{MigrateError, ReadError, in_place};
+use super::{MigrateError, ReadError, in_place, restored_dir};
 use crate::user_records;
 
 /// Options for the revision at which the new cluster continues.
@@ -63,7 +64,10 @@ pub fn restore(
     revisions: RevisionOptions,
 ) -> Result<RestoreStats, MigrateError> {
     new_member.check()?;
-    import(keys, revisions, |ids, commands| create_data_dir(new_member, ids, commands, &|_| Ok(())))
+    import(keys, revisions, |digest, commands| {
+        let restored = new_member.restored_data(digest)?;
+        restored_dir::create(new_member, &restored, |dir| install_commands(dir, commands))
+    })
 }
 
 /// Works like [`restore`], but writes into the data directory of the etcd member that the keys come from.
@@ -81,18 +85,23 @@ pub fn restore_in_place(
 ) -> Result<RestoreStats, MigrateError> {
     new_member.check_settings()?;
     in_place::check_no_quorate_data(&new_member.data_dir, wal_dir)?;
-    import(keys, revisions, |ids, commands| in_place::bootstrap(new_member, wal_dir, ids, commands))
+    import(keys, revisions, |digest, commands| {
+        let restored = new_member.restored_data(digest)?;
+        in_place::create(&new_member.data_dir, None, |dir, _| {
+            install_commands(dir, commands)?;
+            write_restored_data(dir, &restored).map_err(MigrateError::io("marking", dir))
+        })
+    })
 }
 
-/// Calls `bootstrap` with the commands that import `keys`, and with IDs derived from a digest of those
-/// commands.
+/// Calls `bootstrap` with a digest of the commands that import `keys`, and with those commands.
 ///
 /// The data is read twice. The first pass computes the digest and detects anything that cannot be imported
 /// before anything is written.
 pub(super) fn import(
     mut keys: Etcd3Data,
     revisions: RevisionOptions,
-    bootstrap: impl FnOnce(IdSource, &mut CommandStream<'_>) -> Result<(), MigrateError>,
+    bootstrap: impl FnOnce([u8; 32], &mut CommandStream<'_>) -> Result<(), MigrateError>,
 ) -> Result<RestoreStats, MigrateError> {
     let auth_commands = build_auth_commands(&keys.auth)?;
     let (mut digest, mut first_pass) =
@@ -102,9 +111,9 @@ pub(super) fn import(
         digest.update((command.len() as u64).to_le_bytes());
         digest.update(&command);
     }
-    let (ids, stats) = (IdSource::WithData { digest: digest.finalize().into() }, first_pass.stats);
+    let stats = first_pass.stats;
     drop(first_pass);
-    bootstrap(ids, &mut ImportCommandIter::new(&mut keys, auth_commands, revisions)?)?;
+    bootstrap(digest.finalize().into(), &mut ImportCommandIter::new(&mut keys, auth_commands, revisions)?)?;
     Ok(stats)
 }
 

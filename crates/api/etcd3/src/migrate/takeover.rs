@@ -3,6 +3,7 @@
 //!
 //! The directory of a single-member etcd is migrated automatically at startup. That of a multi-member cluster
 //! is not, because the members' data may differ slightly and the operator must decide which is authoritative.
+//! The exception is a directory that etcd's tools have just restored: all its members have the same data.
 
 use std::path::Path;
 
@@ -10,7 +11,7 @@ use quorate_migrate::etcd3::{self, Etcd3Data, Etcd3Member};
 use quorate_server::data_dir::{DataDirContents, DataDirError, detect_contents, etcd_data_error};
 use quorate_server::url::Url;
 
-use super::bootstrap::{IdSource, NewMember};
+use super::bootstrap::{IdSource, NewMember, bootstrap_in};
 use super::commands::ImportCommands;
 use super::in_place::{self, LeftoverEtcd};
 use super::restore::{RestoreStats, RevisionOptions, import};
@@ -115,7 +116,8 @@ fn migrate_etcd3(
         return Err(TakeoverError::Removed { dir: dir() });
     };
     let is_single_member = keys.members.len() == 1;
-    if !is_single_member && !validated.server.config.member.force_new_cluster {
+    let keeps_others = !is_single_member && !validated.server.config.member.force_new_cluster;
+    if keeps_others && !keys.is_unstarted {
         let (count, commands) =
             (keys.members.len(), restore_command_lines(&keys.members, validated, data_dir, wal_dir));
         return Err(TakeoverError::MultiMemberCluster { dir: dir(), count, commands });
@@ -125,7 +127,7 @@ fn migrate_etcd3(
         "{} contains etcd 3 data; migrating its keys and leaving etcd's files unchanged",
         data_dir.display()
     );
-    let new_member = NewMember {
+    let mut new_member = NewMember {
         initial_cluster_token: validated.server.config.member.initial_cluster_token.clone(),
         ..NewMember::single_member(
             data_dir.to_owned(),
@@ -133,6 +135,12 @@ fn migrate_etcd3(
             peer_urls(validated, &etcd_member),
         )
     };
+    if keeps_others {
+        // Everything comes from etcd's files, so that all members agree whatever their flags are.
+        new_member.name.clone_from(&etcd_member.name);
+        new_member.initial_cluster = Some(initial_cluster(&keys.members));
+        new_member.initial_cluster_token = format!("{:x}", owner.cluster);
+    }
     // Keep etcd's IDs only for a single-member cluster. Otherwise, the other members may still be running
     // under that cluster ID.
     let preserved_ids =
@@ -169,15 +177,20 @@ fn import_keys(
     } else {
         None
     };
-    import(keys, RevisionOptions::default(), |ids, commands| {
+    import(keys, RevisionOptions::default(), |digest, commands| {
         let tree_commands = tree.iter().flat_map(|tree| tree.commands().map(Ok));
-        in_place::bootstrap(
-            new_member,
-            wal_dir,
-            preserved_ids.unwrap_or(ids),
-            &mut commands.chain(tree_commands),
-        )
+        let ids = preserved_ids.unwrap_or(IdSource::WithData { digest });
+        in_place::create(&new_member.data_dir, wal_dir, |dir, log_dir| {
+            bootstrap_in(dir, log_dir, new_member, ids, &mut commands.chain(tree_commands))
+        })
     })
+}
+
+/// Returns the members that have started, in the format of `initial-cluster`.
+fn initial_cluster(members: &[Etcd3Member]) -> String {
+    let started = members.iter().filter(|member| !member.name.is_empty());
+    let pairs = started.flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Returns the peer URLs recorded in etcd's member list, so that they need not be repeated in the flags.
@@ -200,9 +213,7 @@ fn restore_command_lines(
 ) -> String {
     let dir = data_dir.display();
     let started = || members.iter().filter(|member| !member.name.is_empty());
-    let cluster =
-        started().flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
-    let cluster = cluster.collect::<Vec<_>>().join(",");
+    let cluster = initial_cluster(members);
     let wal_dir = wal_dir.map(|wal_dir| format!(" --wal-dir {}", wal_dir.display())).unwrap_or_default();
     let command = |member: &Etcd3Member| {
         let (name, urls) = (&member.name, member.peer_urls.join(","));

@@ -51,13 +51,20 @@ impl Machines {
     }
 
     fn start(&self, name: &str) -> Server {
-        let config = Config::new(name)
+        Server::start(self.config(name)).expect("the member starts")
+    }
+
+    fn start_error(&self, name: &str) -> String {
+        Server::start(self.config(name)).err().expect("the member refuses to start").to_string()
+    }
+
+    fn config(&self, name: &str) -> Config {
+        Config::new(name)
             .data_dir(self.data(name))
             .listen_client_urls(["http://127.0.0.1:0"])
             .listen_peer_urls([self.url(name)])
             .initial_cluster(self.initial_cluster())
-            .initial_cluster_token("again");
-        Server::start(config).expect("the member starts")
+            .initial_cluster_token("again")
     }
 }
 
@@ -150,14 +157,13 @@ async fn members_of_different_backups_do_not_mix_and_a_late_one_catches_up() {
     machines.restore("a", &newer);
     machines.restore("b", &newer);
     machines.restore("c", &older);
-    let [a, b, c] = NAMES.map(|name| machines.start(name));
+    let [a, b] = ["a", "b"].map(|name| machines.start(name));
     wait_until_ready(&[&a, &b]).await;
     assert_eq!(a.cluster_id(), b.cluster_id());
-    assert_ne!(a.cluster_id(), c.cluster_id());
+    let message = machines.start_error("c");
+    assert!(message.contains("was not restored from the same backup"), "{message}");
     assert_eq!(client(&b).get("k").await.expect("the get succeeds").expect("the key exists").value, "new");
-    assert!(c.handle().status().leader.is_none(), "one member of three cannot elect a leader");
     client(&b).put("k", "newer").await.expect("the put succeeds");
-    c.shutdown().await;
     std::fs::remove_dir_all(machines.data("c")).expect("the data directory can be removed");
     machines.restore("c", &newer);
     let c = machines.start("c");
@@ -166,6 +172,82 @@ async fn members_of_different_backups_do_not_mix_and_a_late_one_catches_up() {
     for server in [a, b, c] {
         server.shutdown().await;
     }
+}
+
+/// Restores without naming the members, which then come from the settings of the first start.
+fn restore_without_members(backup: &Path, data_dir: PathBuf) {
+    let new_member = NewMember::single_member(data_dir, "any".to_owned(), "http://localhost:1".to_owned());
+    let keys = etcd3::snapshot(backup, true).expect("the backup is readable");
+    restore(keys, &new_member, RevisionOptions::default()).expect("the backup is restored");
+}
+
+async fn backup_with_one_key(machines: &Machines) -> PathBuf {
+    let file = machines.data("backup.db");
+    save_backup(&file, async |client| drop(client.put("k", "kept").await.expect("the put succeeds"))).await;
+    file
+}
+
+async fn assert_has_key(server: &Server) {
+    wait_until_ready(&[server]).await;
+    let entry = client(server).get("k").await.expect("the get succeeds");
+    assert_eq!(entry.expect("the key exists").value, "kept");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn empty_members_follow_the_only_restored_one_instead_of_outvoting_it() {
+    let machines = Machines::new();
+    restore_without_members(&backup_with_one_key(&machines).await, machines.data("a"));
+    let servers = NAMES.map(|name| machines.start(name));
+    for server in &servers {
+        assert_has_key(server).await;
+    }
+    for server in servers {
+        server.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_members_do_not_bootstrap_beside_one_that_runs_alone() {
+    let machines = Machines::new();
+    let file = backup_with_one_key(&machines).await;
+    NAMES.iter().for_each(|name| restore_without_members(&file, machines.data(name)));
+    let alone = machines.config("a").initial_cluster(format!("a={}", machines.url("a")));
+    let alone = Server::start(alone).expect("the member starts");
+    assert_has_key(&alone).await;
+    let message = machines.start_error("b");
+    assert!(message.contains("would create a second cluster"), "{message}");
+    alone.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_data_survives_wrong_directories_and_an_interrupted_first_start() {
+    let machines = Machines::new();
+    let (file, data) = (backup_with_one_key(&machines).await, machines.data("outer/data"));
+    let alone = |dir: &Path| machines.config("a").initial_cluster(format!("a={}", machines.url("a"))).data_dir(dir);
+    let error = |config: Config| Server::start(config).err().expect("the member refuses to start").to_string();
+    restore_without_members(&file, data.clone());
+    for wrong in [machines.data("outer"), data.join("a.etcd")] {
+        assert!(error(alone(&wrong)).contains("contains restored data"));
+    }
+    assert!(error(alone(&data).discard_data(true)).contains("just restored"));
+
+    let (mark, old_wal) = (data.join("restore-in-progress"), machines.data("old-wal"));
+    std::fs::write(&mark, "").expect("the file can be written");
+    assert!(error(alone(&data)).contains("was interrupted"));
+    restore_without_members(&file, data.clone());
+    let earlier = Server::start(alone(&machines.data("earlier")).wal_dir(&old_wal)).expect("the member starts");
+    earlier.shutdown().await;
+    assert!(error(alone(&data).wal_dir(&old_wal)).contains("the log of an earlier member"));
+    assert!(old_wal.join("wal").read_dir().is_ok_and(|mut files| files.next().is_some()));
+
+    // A crash just before the end of the first start leaves the new WAL and the mark.
+    let restored_mark = std::fs::read(data.join("restored-data")).expect("the directory is marked");
+    let without_quorum = Server::start(machines.config("a").data_dir(&data)).expect("the member starts");
+    without_quorum.shutdown().await;
+    std::fs::write(data.join("restored-data"), restored_mark).expect("the file can be written");
+    let server = Server::start(alone(&data)).expect("the member starts");
+    assert_has_key(&server).await;
+    server.shutdown().await;
 }
 
 #[test]

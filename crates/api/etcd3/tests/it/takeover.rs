@@ -7,7 +7,7 @@ mod written;
 use std::path::Path;
 
 use quorate::{Config, Server};
-use quorate_bolt::etcd::{BUCKETS, CONSISTENT_INDEX, KEYS, MEMBERS, META, RevisionKey};
+use quorate_bolt::etcd::{BUCKETS, COMPACT_SCHEDULED, CONSISTENT_INDEX, KEYS, MEMBERS, META, RevisionKey};
 use quorate_bolt::write::{Bucket, DatabaseImage, ImageChunk};
 
 use self::written::{ProtoField, WalWriter, message};
@@ -18,6 +18,15 @@ const OWNER: (u64, u64) = (7, 8);
 /// Writes the data directory of an etcd with these members, in which the key `k` had each of `values` in
 /// turn.
 fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
+    write_database(dir, values, members, None);
+    let mut wal = WalWriter::new(&dir.join("member/wal"));
+    wal.entry(1, 1, 0, &message(&[(4, ProtoField::Bytes(b"put"))]));
+    wal.state(1, 1);
+    wal.end_file(4096);
+}
+
+/// `bump` is the encoded revision to which a restore has increased the database, if one has.
+fn write_database(dir: &Path, values: &[&str], members: &[(u64, &str)], bump: Option<Vec<u8>>) {
     let change = |(index, value): (usize, &&str)| {
         let revision = index as u64 + 2;
         let key = RevisionKey { main: revision, sub: 0, is_delete: false };
@@ -38,8 +47,11 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
         (format!("{id:x}").into_bytes(), json.into_bytes())
     };
     let entries = |name| match name {
-        KEYS => values.iter().enumerate().map(change).collect(),
-        META => vec![(CONSISTENT_INDEX.to_vec(), 1u64.to_be_bytes().to_vec())],
+        KEYS => values.iter().enumerate().map(change).chain(bump.clone().map(|key| (key, Vec::new()))).collect(),
+        META => {
+            let compacted = bump.clone().map(|revision| (COMPACT_SCHEDULED.to_vec(), revision));
+            [(CONSISTENT_INDEX.to_vec(), 1u64.to_be_bytes().to_vec())].into_iter().chain(compacted).collect()
+        }
         MEMBERS => members.iter().map(member).collect(),
         _ => Vec::new(),
     };
@@ -51,10 +63,6 @@ fn write_etcd(dir: &Path, values: &[&str], members: &[(u64, &str)]) {
     }
     std::fs::create_dir_all(dir.join("member/snap")).expect("the directory can be created");
     std::fs::write(dir.join("member/snap/db"), file).expect("the file can be written");
-    let mut wal = WalWriter::new(&dir.join("member/wal"));
-    wal.entry(1, 1, 0, &message(&[(4, ProtoField::Bytes(b"put"))]));
-    wal.state(1, 1);
-    wal.end_file(4096);
 }
 
 fn config(dir: &Path) -> Config {
@@ -96,6 +104,43 @@ async fn single_member_etcd_is_migrated_in_place_and_its_files_are_unchanged() {
     write_etcd(&data, &["1", "2", "3"], &[(OWNER.0, "m")]);
     let message = start_error(config(&data).wal_dir(&log));
     assert!(message.contains("it is at revision 4, and was at 3"), "{message}");
+}
+
+/// Writes what etcd's tools leave after restoring a snapshot with `--bump-revision` for member `me` of `urls`.
+/// Like etcdctl 3.4, it leaves a member of the old cluster in the database.
+fn write_restored_etcd(dir: &Path, urls: &[String], me: u64) {
+    let bump = RevisionKey { main: 1002, sub: 0, is_delete: false }.to_bytes();
+    write_database(dir, &["1"], &[(99, "old")], Some(bump));
+    let mut wal = WalWriter::new(&dir.join("member/wal"));
+    for (number, url) in (1..).zip(urls) {
+        let id = OWNER.0 + number - me;
+        let member = format!("{{\"id\":{id},\"peerURLs\":[\"{url}\"],\"name\":\"m{number}\"}}");
+        wal.entry(number, 1, 1, &message(&[(3, ProtoField::Number(id)), (4, ProtoField::Bytes(member.as_bytes()))]));
+    }
+    wal.state(1, urls.len() as u64);
+    wal.end_file(4096);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_that_etcd_restored_with_a_bump_form_one_cluster() {
+    let (dir, port) = (tempfile::tempdir().expect("a temporary directory can be created"), quorate_interop::free_ports(3));
+    let urls = [0, 1, 2].map(|offset| format!("http://127.0.0.1:{}", port + offset));
+    let servers = [1, 2, 3].map(|id: usize| {
+        let data = dir.path().join(id.to_string());
+        write_restored_etcd(&data, &urls, id as u64);
+        let config = Config::new(format!("m{id}")).data_dir(data).listen_client_urls(["http://127.0.0.1:0"]);
+        Server::start(config.listen_peer_urls([&urls[id - 1]])).expect("the member starts")
+    });
+    for server in &servers {
+        server.ready().await.expect("the member becomes ready");
+        assert_eq!(server.handle().members().len(), 3);
+    }
+    servers[0].client().put("new", "x").await.expect("the put succeeds");
+    let get = async |key| servers[2].client().get(key).await.expect("the get succeeds").expect("the key exists");
+    assert_eq!((get("k").await.mod_revision, get("new").await.mod_revision), (2, 1003));
+    for server in servers {
+        server.shutdown().await;
+    }
 }
 
 #[test]

@@ -55,6 +55,9 @@ pub enum GossipError {
     /// The TLS configuration cannot be built.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The data directory contains an incomplete or unreadable restore.
+    #[error(transparent)]
+    Restored(#[from] quorate_member::RestoredDataError),
     /// The nodes cannot agree on a cluster.
     #[error(transparent)]
     NotFound(#[from] DiscoveryError),
@@ -119,7 +122,9 @@ pub(crate) async fn discover_cluster(
     validated: &ValidatedConfig,
 ) -> Result<DiscoveredCluster, GossipError> {
     let (own_url, size, dir) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
+    let restored = dir.map(quorate_member::read_restored_data).transpose()?.flatten();
     let mut status = BootstrapState {
+        restored: restored.map(|restored| restored.digest_hex()),
         own: own_url.clone(),
         peers: BTreeSet::from([own_url]),
         vote: bootstrap_vote::read(dir)?,

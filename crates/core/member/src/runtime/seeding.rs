@@ -1,11 +1,16 @@
 //! Creates the data directory of an initial member that starts with existing data. See `opening/seeding.rs`.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use bytes::Bytes;
+use quorate_disk::MemoryDisk;
 use quorate_ids::{ClusterId, Incarnation, MemberId};
 use quorate_models::ModelId;
+use quorate_models::bump::Counters;
 use quorate_replica::MemberIdentity;
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::opening::{BootstrapSpec, SeedError, seed, seed_from};
+use quorate_replica::opening::{self, BootstrapSpec, SeedError, seed};
 use quorate_store::Backup;
 
 use super::start::{Disks, StartError, disks, holds_data, open_config, random_u64};
@@ -55,7 +60,15 @@ pub fn bootstrap_from_commands<E: From<BootstrapError>>(
     initial_members: InitialMembers,
     commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
 ) -> Result<(), E> {
-    let disks = empty_disks(config)?;
+    seed_disks(config, &empty_disks(config)?, initial_members, commands)
+}
+
+fn seed_disks<E: From<BootstrapError>>(
+    config: &Config,
+    disks: &Disks,
+    initial_members: InitialMembers,
+    commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
+) -> Result<(), E> {
     let bootstrap_spec = initial_members.bootstrap_spec().map_err(BootstrapError::from)?;
     let mut command_error = None;
     // An error from the command iterator is returned unchanged.
@@ -74,8 +87,38 @@ pub fn bootstrap_from_backup(
     initial_members: InitialMembers,
     backup: Backup,
 ) -> Result<(), BootstrapError> {
-    let disks = empty_disks(config)?;
-    Ok(seed_from(&disks.wal, &disks.data, &open_config(config), &initial_members.bootstrap_spec()?, backup)?)
+    let (disks, open_config) = (empty_disks(config)?, open_config(config));
+    opening::install_backup(&disks.data, &open_config, backup, 0)?;
+    let bootstrap = initial_members.bootstrap_spec()?;
+    let bootstrapped = opening::bootstrap_restored(&disks.wal, disks.data.as_ref(), &open_config.wal, &bootstrap);
+    Ok(bootstrapped.map_err(SeedError::from)?)
+}
+
+/// Writes the store that results from `commands` into the empty directory `dir`. The store belongs to no
+/// member until the directory is marked with [`super::write_restored_data`] and a member starts on it.
+pub fn install_commands<E: From<BootstrapError>>(
+    dir: &Path,
+    commands: &mut dyn Iterator<Item = Result<(ModelId, Bytes), E>>,
+) -> Result<(), E> {
+    let config = install_config(dir);
+    let mut disks = empty_disks(&config)?;
+    disks.wal = Arc::new(MemoryDisk::new());
+    let placeholder = Member { id: MemberId(1), ..Member::default() };
+    let members = InitialMembers { cluster: ClusterId(1), me: placeholder.id, members: vec![placeholder] };
+    seed_disks(&config, &disks, members, commands)
+}
+
+/// Like [`install_commands`], but with the contents of a backup. With `bump` above 0, the counters that clients
+/// observe are increased by that amount, and their new values are returned.
+pub fn install_backup(dir: &Path, backup: Backup, bump: u64) -> Result<Option<Counters>, BootstrapError> {
+    let config = install_config(dir);
+    let disks = empty_disks(&config)?;
+    Ok(opening::install_backup(&disks.data, &open_config(&config), backup, bump)?)
+}
+
+fn install_config(dir: &Path) -> Config {
+    // The member allocates its disk reserve when it first runs.
+    Config { data_dir: Some(dir.to_owned()), reserve_bytes: 0, ..Config::new("restored") }
 }
 
 fn empty_disks(config: &Config) -> Result<Disks, BootstrapError> {
@@ -85,7 +128,6 @@ fn empty_disks(config: &Config) -> Result<Disks, BootstrapError> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_disk::MemoryDisk;
     use quorate_models::{ChangeFeeds, keys, table_hashes};
 
     use super::*;

@@ -31,6 +31,7 @@ use super::inbox::Inbox;
 use super::inline::{LogQueue, StageSlot};
 use super::pool::BlockingPool;
 use super::pressure::MemtablePressure;
+use super::restored::{FirstStart, RestoredDataError};
 use super::running::RunningMember;
 use super::seeding::InitialMembers;
 use super::threads::{self, Clock, ThreadContext};
@@ -57,13 +58,14 @@ pub enum StartError {
     Open(#[from] OpenError),
     #[error(transparent)]
     UnsupportedFormat(#[from] UnsupportedFormat),
+    #[error(transparent)]
+    Restored(#[from] RestoredDataError),
     #[error("the initial cluster does not include this member; add the entry {name}={urls} to it")]
     NotInCluster { name: String, urls: String },
     #[error(
         "the data directory belongs to member {found_member} ({found_name}) of cluster {found_cluster} \
          with the peer URL {found_urls}, not to {name} with {urls}; give each member its own data \
-         directory. If it was restored for this member, restore it again with \
-         --initial-advertise-peer-urls {urls}"
+         directory"
     )]
     OtherMember {
         found_name: String,
@@ -115,6 +117,7 @@ pub struct StartResources {
 /// Starts a member: binds its peer listeners, opens its data and spawns its threads. Returns before a leader
 /// is known. It may block on the disk and, if the member has to join a cluster, on its peers.
 pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
+    let first_start = FirstStart::probe(&config)?;
     let listeners = transport::bind(&config.listen_peer, &config.peer_tls)
         .map_err(StartError::io("cannot bind the peer port"))?;
     if config.advertise_peer_urls.is_empty() {
@@ -127,6 +130,7 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
     check_attributes(&config.name, &config.advertise_peer_urls, &config.advertise_client_urls)
         .map_err(StartError::MemberLimit)?;
     let disks = disks(&config)?;
+    first_start.prepare(&config, &disks)?;
     if config.force_new_cluster {
         check_majority_is_lost(&config, &disks)?;
     }
@@ -409,18 +413,7 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
         }
         return Ok(None);
     }
-    let mut members: Vec<Member> = Vec::new();
-    for (name, url) in &config.initial_cluster {
-        match members.iter_mut().find(|member| !name.is_empty() && member.name == *name) {
-            Some(member) => member.peer_urls.push(url.clone()),
-            None => {
-                members.push(Member { name: name.clone(), peer_urls: vec![url.clone()], ..Member::default() })
-            }
-        }
-    }
-    for member in &mut members {
-        member.id = member_id(&member.peer_urls, &config.initial_cluster_token, None);
-    }
+    let members = configured_members(&config.initial_cluster, &config.initial_cluster_token);
     let is_me = |member: &&Member| match member.name.is_empty() {
         true => member.peer_urls == config.advertise_peer_urls,
         false => member.name == config.name,
@@ -431,6 +424,23 @@ fn bootstrap_config(config: &Config, disks: &Disks) -> Result<Option<BootstrapSp
     };
     let cluster = cluster_id(members.iter().map(|member| member.id));
     Ok(Some(InitialMembers { cluster, me, members }.bootstrap_spec()?))
+}
+
+/// Returns the initial members that `entries` lists as pairs of name and peer URL.
+pub(super) fn configured_members(entries: &[(String, String)], token: &str) -> Vec<Member> {
+    let mut members: Vec<Member> = Vec::new();
+    for (name, url) in entries {
+        match members.iter_mut().find(|member| !name.is_empty() && member.name == *name) {
+            Some(member) => member.peer_urls.push(url.clone()),
+            None => {
+                members.push(Member { name: name.clone(), peer_urls: vec![url.clone()], ..Member::default() })
+            }
+        }
+    }
+    for member in &mut members {
+        member.id = member_id(&member.peer_urls, token, None);
+    }
+    members
 }
 
 /// Rejects a data directory that belongs to another member, of this or of another cluster.

@@ -64,6 +64,7 @@ pub use result::{
     DeleteResult, EventKind, KeyEvent, KeyMeta, KeyValue, KeysError, KeysResult, OpResult, PutResult,
     RangeResult, TxnResult, Value,
 };
+pub(crate) use rows::bump_revision;
 pub use rows::{
     BodyShapeError, REVISION_FIRST, USER_KEY_BYTES_MAX, compacted_revision, current_revision,
     split_key_and_value,

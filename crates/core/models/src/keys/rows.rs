@@ -274,6 +274,13 @@ pub fn compacted_revision(tables: &Tables) -> Revision {
     read_revision(tables, META_COMPACTED).unwrap_or(Revision::ZERO)
 }
 
+/// Skips `amount` revisions in a restored backup, and marks all earlier ones as compacted.
+pub(crate) fn bump_revision(tables: &mut Tables, amount: u64) {
+    let (revision, mut scratch) = (Revision(current_revision(tables).0 + amount), Vec::new());
+    set_current_revision(tables, revision, &mut scratch);
+    set_compacted_revision(tables, revision, &mut scratch);
+}
+
 pub(super) fn set_current_revision(tables: &mut Tables, revision: Revision, scratch: &mut Vec<u8>) {
     write_revision(tables, META_REVISION, revision, scratch);
 }

@@ -30,6 +30,7 @@ pub mod subscriptions;
 pub mod tables;
 mod uploads;
 
+pub(crate) use append::bump::bump_position;
 pub use append::check_expected_state;
 pub use append::import::{IMPORT_TIMEOUT_NANOS, ImportProgress, import_progress};
 pub use catalog::{stream, stream_key};

@@ -261,6 +261,15 @@ pub(super) fn trim_history(tables: &mut Tables, state: &mut TreeState, budget: &
     true
 }
 
+/// Skips `amount` indexes in a restored backup, and clears the history.
+pub(crate) fn bump_index(tables: &mut Tables, amount: u64) {
+    let mut state = TreeState::read(tables);
+    (state.history_start..=state.index).for_each(|index| remove_event(tables, index));
+    state.index += amount;
+    state.history_start = state.index + 1;
+    state.write(tables, &mut Vec::new());
+}
+
 fn remove_event(tables: &mut Tables, index: u64) {
     let end = number_prefix_end(index);
     let range = (&index.to_be_bytes()[..], end.as_ref().map(|end| &end[..]));

@@ -36,6 +36,7 @@ pub use auth::{
     AuthChange, AuthRevision, AuthState, Authorization, Role, User, auth_state, role, role_names, user,
     user_names,
 };
+pub(crate) use change::bump_index;
 pub use codec::{DecodeError, decode, encode};
 pub use command::{
     Command, Conditions, EXPIRED_PER_COMMAND_MAX, HISTORY_EVENTS_MAX, IMPORTED_PER_COMMAND_MAX, ImportedNode,

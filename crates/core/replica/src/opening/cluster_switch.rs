@@ -80,6 +80,7 @@ pub(crate) fn begin(
     let Some(offer) = pending(disk.as_ref()).map_err(OpenError::ClusterSwitchRecord)? else {
         return Ok(None);
     };
+    super::restored::clear(disk.as_ref())?;
     Wal::remove(wal_disk.clone(), wal.clone())?;
     Store::erase(disk.as_ref(), FIRST_GENERATION)?;
     let identity =

@@ -9,6 +9,7 @@ mod force_new_cluster;
 #[cfg(test)]
 mod merge_tests;
 mod offline;
+mod restored;
 mod seeding;
 
 use std::sync::Arc;
@@ -38,7 +39,8 @@ pub use cluster_switch::{
     respond_to_offer,
 };
 pub use offline::{ReplayError, StoredLog, read_log, replay_to_checkpoint};
-pub use seeding::{SeedError, seed, seed_from};
+pub use restored::{RESTORED_FILE, RestoredData, backed_up_members, bootstrap_restored, install_backup, remove_unused_wal};
+pub use seeding::{SeedError, seed};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.
 pub(crate) const FIRST_GENERATION: u64 = 1;
@@ -161,6 +163,13 @@ pub enum OpenError {
     ForceNewClusterRecord(std::io::Error),
     #[error("cannot read the record of a log entry that this member failed to apply: {0}")]
     FailureRecord(std::io::Error),
+    #[error("cannot remove the file that marks the data as restored: {0}")]
+    RestoredFile(std::io::Error),
+    #[error(
+        "the data directory was restored, but the WAL directory still contains the log of an earlier member; \
+         move that log away and start the member again"
+    )]
+    WalOfEarlierMember,
     #[error("the data directory is empty, and no cluster to bootstrap or join is configured")]
     Empty,
     #[error(

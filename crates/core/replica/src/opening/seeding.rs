@@ -16,10 +16,10 @@ use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, Incarnation, MemberId, MemberIdentity, RequestOrigin, WallTime};
 use quorate_models::{ChangeFeeds, ModelId, keys, tree};
-use quorate_store::{Backup, BackupError, CheckpointMeta, Unpaced};
+use quorate_store::{BackupError, Unpaced};
 
 use super::{
-    BOOTSTRAP_TERM, BootstrapSpec, FIRST_GENERATION, OpenConfig, OpenError, open_log, open_store,
+    BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, open_log, open_store,
     record_bootstrap,
 };
 use crate::command_kinds::CommandKinds;
@@ -44,6 +44,8 @@ pub enum SeedError {
     Open(#[from] OpenError),
     #[error(transparent)]
     Backup(#[from] BackupError),
+    #[error(transparent)]
+    Bump(#[from] quorate_models::bump::BumpError),
     #[error("the disk is full")]
     NoSpace,
     /// A model rejected a command.
@@ -67,25 +69,6 @@ pub fn seed(
         seeder.apply_command(model, command)?;
     }
     seeder.complete()
-}
-
-/// Like [`seed`], but with the tables of a backup. Log index, term and timestamps continue from the backup's
-/// values, because the tables refer to them. The members are those of `bootstrap`.
-pub fn seed_from(
-    wal_disk: &Arc<dyn Disk>,
-    disk: &Arc<dyn Disk>,
-    config: &OpenConfig,
-    bootstrap: &BootstrapSpec,
-    backup: Backup,
-) -> Result<(), SeedError> {
-    let (meta, identity) = (backup.meta().clone(), bootstrap.identity());
-    let point = SnapshotId { index: meta.applied_index, term: meta.applied_term };
-    let SnapshotMeta { members, membership, .. } = bootstrap.initial_state().0;
-    let before = SnapshotMeta::decode(&meta.metadata).map_err(OpenError::from)?;
-    let meta = CheckpointMeta { metadata: SnapshotMeta { members, membership, ..before }.encode(), ..meta };
-    backup.install(disk.clone(), identity, FIRST_GENERATION, meta)?;
-    let wal = quorate_wal::Wal::create(wal_disk.clone(), config.wal.clone(), identity, FIRST_GENERATION);
-    Ok(record_bootstrap(&mut wal.map_err(OpenError::from)?, point)?)
 }
 
 /// Applies the seed commands to a new data directory, running the apply and checkpoint stages on the caller's

@@ -5,7 +5,7 @@
 
 mod apply;
 pub(crate) mod in_use;
-mod records;
+pub(crate) mod records;
 mod snapshot;
 pub(crate) mod wal;
 
@@ -27,7 +27,25 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
     let default_wal = dir.join("wal");
     let wal = wal.unwrap_or(&default_wal);
     in_use::ensure_not_in_use(wal)?;
-    let loaded = snapshot::load_newest(&dir.join("snap"), &mut notes)?;
+    let (store, extent) = replay(dir, wal, &mut notes)?;
+    if store.descendants(AUTH).next().is_some() {
+        notes.push("users and roles of the v2 API are not imported; create them again".to_owned());
+    }
+    let nodes = store.nodes(CLIENT_TREE, |_| false);
+    Ok(ImportedTree { version: EtcdVersion::V2, nodes, index: store.index, log: extent, notes })
+}
+
+/// Returns the IDs of the members in the v2 store, or `None` if it has none or cannot be read.
+pub(crate) fn member_ids(dir: &Path, wal: &Path) -> Option<Vec<u64>> {
+    let (store, _) = replay(dir, wal, &mut Vec::new()).ok()?;
+    let members = [CLUSTER, b"/members"].concat();
+    let id = |path: &[u8]| u64::from_str_radix(std::str::from_utf8(&path[members.len() + 1..]).ok()?, 16).ok();
+    Some(store.descendants(&members).filter_map(id).collect::<Vec<_>>()).filter(|ids| !ids.is_empty())
+}
+
+/// Loads the newest snapshot and applies the log that follows it.
+fn replay(dir: &Path, wal: &Path, notes: &mut Vec<String>) -> Result<(V2Store, LogExtent), Error> {
+    let loaded = snapshot::load_newest(&dir.join("snap"), notes)?;
     let (mut extent, store) = match loaded {
         None => (LogExtent::default(), V2Store::new(&FIXED_DIRS)),
         Some(loaded) => (
@@ -35,7 +53,7 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
             loaded.store,
         ),
     };
-    let log = wal::read(wal, extent.snapshot, &mut notes)?;
+    let log = wal::read(wal, extent.snapshot, notes)?;
     extent.committed = log.committed.max(extent.snapshot);
     let mut applier = V2Applier::new(store);
     applier.find_upcoming_version(log.entries.iter().filter(|entry| entry.index > extent.snapshot));
@@ -54,10 +72,5 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
         (extent.term, extent.index) = (entry.term, entry.index);
     }
     notes.extend(applier.notes());
-    let store = applier.store;
-    if store.descendants(AUTH).next().is_some() {
-        notes.push("users and roles of the v2 API are not imported; create them again".to_owned());
-    }
-    let nodes = store.nodes(CLIENT_TREE, |_| false);
-    Ok(ImportedTree { version: EtcdVersion::V2, nodes, index: store.index, log: extent, notes })
+    Ok((applier.store, extent))
 }

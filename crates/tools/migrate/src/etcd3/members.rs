@@ -11,7 +11,8 @@ use serde::Deserialize;
 
 use super::{database_path, decode_bucket_values};
 use crate::error::{Corruption, Error};
-use crate::etcd2::wal;
+use crate::etcd2::records::ConfChange;
+use crate::etcd2::wal::{self, WalContents, WalEntry};
 
 /// A member of the source cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -39,6 +40,22 @@ pub(super) fn members(database: &Database<FileSource>, file: &Path) -> Result<Ve
         decode_bucket_values(database, file, MEMBERS, "a member", |json| serde_json::from_slice(&json))?;
     members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     Ok(members)
+}
+
+/// Returns the initial members, sorted by name, if `log` consists only of the entries that add them. Every
+/// leader appends an entry with a later term.
+pub(super) fn unstarted_members(log: &WalContents) -> Option<Vec<Etcd3Member>> {
+    const ENTRY_CONF_CHANGE: i32 = 1;
+    const ADD_VOTER: i32 = 0;
+    let added_member = |entry: &WalEntry| {
+        let is_initial = entry.kind == ENTRY_CONF_CHANGE && entry.term == 1;
+        let change = ConfChange::decode(&entry.data[..]).ok().filter(|change| is_initial && change.kind == ADD_VOTER)?;
+        serde_json::from_slice::<Etcd3Member>(&change.context?).ok()
+    };
+    log.entries.first().filter(|first| first.index == 1)?;
+    let mut members: Vec<Etcd3Member> = log.entries.iter().map(added_member).collect::<Option<_>>()?;
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    Some(members)
 }
 
 /// Returns the revision of the last change in an etcd 3 data directory: 0 if it has no changes, and `None` if

@@ -1,6 +1,7 @@
 //! Applies appends. The expected states of all streams are validated first, and only then is anything
 //! written.
 
+pub(super) mod bump;
 pub(super) mod import;
 
 use std::collections::{BTreeSet, HashMap};
