@@ -214,7 +214,8 @@ fn check_first_node_is_chosen(settings: &Settings) -> Result<(), quorate_member:
     if is_decided || !restored.members.is_empty() || restored.former_peers.len() <= 1 {
         return Ok(());
     }
-    let advice = "set RAFT_BOOTSTRAP=true on one node, and RAFT_JOIN=<that node's raft address> on the others";
+    let advice =
+        "set RAFT_BOOTSTRAP=true on one node, and RAFT_JOIN=<that node's raft address> on the others";
     Err(quorate_member::RestoredDataError::FirstMemberNotChosen { advice }.into())
 }
 

@@ -173,8 +173,9 @@ impl BootstrapState {
         let is_restore = lacks_data || self.restored.is_some();
         let may_propose = |peer: &Self| peer.restored.is_some() == is_restore;
         let is_majority = |nodes: &BTreeSet<String>| nodes.len() > size / 2;
-        let mut proposals =
-            others.values().filter_map(|peer| peer.vote.as_ref().filter(|vote| vote.proposer == peer.own && may_propose(peer)));
+        let mut proposals = others.values().filter_map(|peer| {
+            peer.vote.as_ref().filter(|vote| vote.proposer == peer.own && may_propose(peer))
+        });
         if let Some(proposal) = proposals.find(|candidate| {
             candidate.initial_members.contains(&self.own) && is_majority(&candidate.initial_members)
         }) {
@@ -328,7 +329,8 @@ mod tests {
 
     #[test]
     fn only_nodes_with_the_restored_data_bootstrap() {
-        let restored = |number, digest: &str| BootstrapState { restored: Some(digest.to_owned()), ..node(number) };
+        let restored =
+            |number, digest: &str| BootstrapState { restored: Some(digest.to_owned()), ..node(number) };
         assert_eq!(first_bootstrap(&mut [restored(0, "a"), restored(1, "a"), restored(2, "a")]), Ok((0, 3)));
         assert_eq!(first_bootstrap(&mut [node(0), restored(1, "a"), restored(2, "a")]), Ok((1, 2)));
         assert_eq!(first_bootstrap(&mut [node(0), node(1), restored(2, "a")]), Ok((2, 1)));

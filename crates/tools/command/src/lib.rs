@@ -16,6 +16,7 @@ pub mod memory;
 pub mod output;
 pub mod print;
 pub mod process;
+pub mod progress;
 pub mod prompt;
 pub mod remote;
 pub mod table;

@@ -32,7 +32,8 @@ impl Progress {
     fn start(label: &str, total: Option<u64>, template: &str) -> Self {
         let style = ProgressStyle::with_template(template).expect("the template is valid");
         let bar = total.map_or_else(ProgressBar::no_length, ProgressBar::new);
-        let bar = bar.with_style(style.progress_chars("=> ").tick_chars("-\\|/ ")).with_message(label.to_owned());
+        let bar =
+            bar.with_style(style.progress_chars("=> ").tick_chars("-\\|/ ")).with_message(label.to_owned());
         if !bar.is_hidden() {
             bar.enable_steady_tick(REDRAW_INTERVAL);
         }

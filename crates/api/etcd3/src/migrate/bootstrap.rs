@@ -11,9 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId};
-use quorate_member::{
-    InitialMembers, RestoredData, bootstrap_from_commands, create_private_dir,
-};
+use quorate_member::{InitialMembers, RestoredData, bootstrap_from_commands, create_private_dir};
 use quorate_models::ModelId;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::Member;
@@ -91,8 +89,14 @@ impl NewMember {
         self.check_settings()?;
         let digest = Sha256::new().chain_update(data_digest).chain_update(&self.initial_cluster_token);
         let listed = if self.initial_cluster.is_some() { self.members()? } else { Vec::new() };
-        let pairs = listed.iter().flat_map(|member| member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
-        Ok(RestoredData { digest: digest.finalize().into(), members: pairs.collect(), former_peers: Vec::new() })
+        let pairs = listed
+            .iter()
+            .flat_map(|member| member.peer_urls.iter().map(|url| (member.name.clone(), url.clone())));
+        Ok(RestoredData {
+            digest: digest.finalize().into(),
+            members: pairs.collect(),
+            former_peers: Vec::new(),
+        })
     }
 
     pub(super) fn check_settings(&self) -> Result<(), MigrateError> {

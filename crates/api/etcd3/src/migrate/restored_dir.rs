@@ -49,10 +49,12 @@ pub(super) fn check_available(dir: &Path) -> Result<(), MigrateError> {
         return Ok(());
     }
     match std::fs::read_dir(dir) {
-        Ok(mut entries) => match entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)) {
-            true => Ok(()),
-            false => Err(MigrateError::NotEmpty(dir.to_owned())),
-        },
+        Ok(mut entries) => {
+            match entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == LOST_AND_FOUND)) {
+                true => Ok(()),
+                false => Err(MigrateError::NotEmpty(dir.to_owned())),
+            }
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(MigrateError::io("reading", dir)(error)),
     }
@@ -102,7 +104,8 @@ pub(super) fn create<T>(
 /// Returns the entries of `dir` that a restore or a member has created, other than the mark.
 fn contents(dir: &Path) -> io::Result<impl Iterator<Item = io::Result<std::fs::DirEntry>>> {
     let is_kept = |name: &OsStr| name == LOST_AND_FOUND || name == RESTORING_FILE;
-    Ok(std::fs::read_dir(dir)?.filter(move |entry| !entry.as_ref().is_ok_and(|entry| is_kept(&entry.file_name()))))
+    Ok(std::fs::read_dir(dir)?
+        .filter(move |entry| !entry.as_ref().is_ok_and(|entry| is_kept(&entry.file_name()))))
 }
 
 fn remove_contents(dir: &Path) -> io::Result<()> {

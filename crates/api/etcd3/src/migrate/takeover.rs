@@ -189,7 +189,8 @@ fn import_keys(
 /// Returns the members that have started, in the format of `initial-cluster`.
 fn initial_cluster(members: &[Etcd3Member]) -> String {
     let started = members.iter().filter(|member| !member.name.is_empty());
-    let pairs = started.flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+    let pairs =
+        started.flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
     pairs.collect::<Vec<_>>().join(",")
 }
 

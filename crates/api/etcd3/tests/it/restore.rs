@@ -223,8 +223,10 @@ async fn restored_members_do_not_bootstrap_beside_one_that_runs_alone() {
 async fn restored_data_survives_wrong_directories_and_an_interrupted_first_start() {
     let machines = Machines::new();
     let (file, data) = (backup_with_one_key(&machines).await, machines.data("outer/data"));
-    let alone = |dir: &Path| machines.config("a").initial_cluster(format!("a={}", machines.url("a"))).data_dir(dir);
-    let error = |config: Config| Server::start(config).err().expect("the member refuses to start").to_string();
+    let alone =
+        |dir: &Path| machines.config("a").initial_cluster(format!("a={}", machines.url("a"))).data_dir(dir);
+    let error =
+        |config: Config| Server::start(config).err().expect("the member refuses to start").to_string();
     restore_without_members(&file, data.clone());
     for wrong in [machines.data("outer"), data.join("a.etcd")] {
         assert!(error(alone(&wrong)).contains("contains restored data"));
@@ -235,7 +237,8 @@ async fn restored_data_survives_wrong_directories_and_an_interrupted_first_start
     std::fs::write(&mark, "").expect("the file can be written");
     assert!(error(alone(&data)).contains("was interrupted"));
     restore_without_members(&file, data.clone());
-    let earlier = Server::start(alone(&machines.data("earlier")).wal_dir(&old_wal)).expect("the member starts");
+    let earlier =
+        Server::start(alone(&machines.data("earlier")).wal_dir(&old_wal)).expect("the member starts");
     earlier.shutdown().await;
     assert!(error(alone(&data).wal_dir(&old_wal)).contains("the log of an earlier member"));
     assert!(old_wal.join("wal").read_dir().is_ok_and(|mut files| files.next().is_some()));

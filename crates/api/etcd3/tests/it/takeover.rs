@@ -47,7 +47,9 @@ fn write_database(dir: &Path, values: &[&str], members: &[(u64, &str)], bump: Op
         (format!("{id:x}").into_bytes(), json.into_bytes())
     };
     let entries = |name| match name {
-        KEYS => values.iter().enumerate().map(change).chain(bump.clone().map(|key| (key, Vec::new()))).collect(),
+        KEYS => {
+            values.iter().enumerate().map(change).chain(bump.clone().map(|key| (key, Vec::new()))).collect()
+        }
         META => {
             let compacted = bump.clone().map(|revision| (COMPACT_SCHEDULED.to_vec(), revision));
             [(CONSISTENT_INDEX.to_vec(), 1u64.to_be_bytes().to_vec())].into_iter().chain(compacted).collect()
@@ -115,7 +117,12 @@ fn write_restored_etcd(dir: &Path, urls: &[String], me: u64) {
     for (number, url) in (1..).zip(urls) {
         let id = OWNER.0 + number - me;
         let member = format!("{{\"id\":{id},\"peerURLs\":[\"{url}\"],\"name\":\"m{number}\"}}");
-        wal.entry(number, 1, 1, &message(&[(3, ProtoField::Number(id)), (4, ProtoField::Bytes(member.as_bytes()))]));
+        wal.entry(
+            number,
+            1,
+            1,
+            &message(&[(3, ProtoField::Number(id)), (4, ProtoField::Bytes(member.as_bytes()))]),
+        );
     }
     wal.state(1, urls.len() as u64);
     wal.end_file(4096);
@@ -123,7 +130,8 @@ fn write_restored_etcd(dir: &Path, urls: &[String], me: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directories_that_etcd_restored_with_a_bump_form_one_cluster() {
-    let (dir, port) = (tempfile::tempdir().expect("a temporary directory can be created"), quorate_interop::free_ports(3));
+    let (dir, port) =
+        (tempfile::tempdir().expect("a temporary directory can be created"), quorate_interop::free_ports(3));
     let urls = [0, 1, 2].map(|offset| format!("http://127.0.0.1:{}", port + offset));
     let servers = [1, 2, 3].map(|id: usize| {
         let data = dir.path().join(id.to_string());
@@ -136,7 +144,8 @@ async fn directories_that_etcd_restored_with_a_bump_form_one_cluster() {
         assert_eq!(server.handle().members().len(), 3);
     }
     servers[0].client().put("new", "x").await.expect("the put succeeds");
-    let get = async |key| servers[2].client().get(key).await.expect("the get succeeds").expect("the key exists");
+    let get =
+        async |key| servers[2].client().get(key).await.expect("the get succeeds").expect("the key exists");
     assert_eq!((get("k").await.mod_revision, get("new").await.mod_revision), (2, 1003));
     for server in servers {
         server.shutdown().await;

@@ -54,7 +54,10 @@ pub use peer_http::{HttpConnection, PeerHttp};
 pub(crate) use pool::BlockingPool;
 pub use restored::{RESTORING_FILE, RestoredDataError, read_restored_data, write_restored_data};
 pub use running::{RunningMember, StopReason};
-pub use seeding::{BootstrapError, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, install_backup, install_commands};
+pub use seeding::{
+    BootstrapError, InitialMembers, bootstrap_from_backup, bootstrap_from_commands, install_backup,
+    install_commands,
+};
 pub use start::{StartError, has_data, start};
 pub(crate) use threads::{Clock, nanos};
 pub(crate) use transport::send_request;

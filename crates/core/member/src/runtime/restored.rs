@@ -92,7 +92,8 @@ pub fn read_restored_data(dir: &Path) -> Result<Option<RestoredData>, RestoredDa
         return Ok(None);
     }
     let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the file is malformed");
-    let parsed = std::fs::read_to_string(&path).and_then(|text| RestoredData::parse(&text).ok_or_else(malformed));
+    let parsed =
+        std::fs::read_to_string(&path).and_then(|text| RestoredData::parse(&text).ok_or_else(malformed));
     parsed.map(Some).map_err(|source| RestoredDataError::Unreadable { path, source })
 }
 
@@ -169,7 +170,8 @@ impl FirstStart {
             tracing::info!("joining the cluster that was restored from the same backup, and using its data");
             return Ok(());
         };
-        let names: Vec<&String> = initial_members.members.iter().flat_map(|member| &member.peer_urls).collect();
+        let names: Vec<&String> =
+            initial_members.members.iter().flat_map(|member| &member.peer_urls).collect();
         tracing::info!(cluster = %initial_members.cluster, members = ?names, "bootstrapping a new cluster with the restored data");
         let bootstrap = initial_members.bootstrap_spec()?;
         Ok(bootstrap_restored(&disks.wal, disks.data.as_ref(), &wal_config, &bootstrap)?)
@@ -211,7 +213,8 @@ impl FirstStart {
             return Ok(());
         }
         let configured = configured_members(&config.initial_cluster, &config.initial_cluster_token);
-        let ordinary_id = |members: &mut dyn Iterator<Item = &Member>| cluster_id(members.map(|member| member.id));
+        let ordinary_id =
+            |members: &mut dyn Iterator<Item = &Member>| cluster_id(members.map(|member| member.id));
         let urls: BTreeSet<&String> = configured_urls(config).collect();
         let has_other_data = |report: &&MemberListReport| {
             report.cluster != ordinary_id(&mut configured.iter())
@@ -219,7 +222,9 @@ impl FirstStart {
                 && report.members.iter().flat_map(|member| &member.peer_urls).collect::<BTreeSet<_>>() == urls
         };
         let Some(report) = self.peers.iter().find(has_other_data) else { return Ok(()) };
-        let Some(me) = report.members.iter().find(|member| has_own_url(config, member)) else { return Ok(()) };
+        let Some(me) = report.members.iter().find(|member| has_own_url(config, member)) else {
+            return Ok(());
+        };
         if me.incarnation != Incarnation::ZERO {
             return Err(StartError::Wiped { member: me.id });
         }
@@ -229,7 +234,8 @@ impl FirstStart {
             describe_reporter(report)
         );
         let (cluster, members) = (report.cluster, report.members.clone());
-        let offer = MembershipOffer { cluster, member: me.id, incarnation: Incarnation(random_u64()), members };
+        let offer =
+            MembershipOffer { cluster, member: me.id, incarnation: Incarnation(random_u64()), members };
         record_cluster_switch(disks.data.as_ref(), &offer)
             .map_err(StartError::io("cannot record the cluster to join"))
     }
@@ -247,7 +253,9 @@ fn restored_members(config: &Config, restored: &RestoredData) -> Result<InitialM
         let is_restored = |url: &String| restored.members.iter().any(|(_, listed)| listed == url);
         if let Some(url) = configured_urls(config).find(|url| !is_restored(url) && !own_urls.contains(url)) {
             let pairs: Vec<_> = restored.members.iter().map(|(name, url)| format!("{name}={url}")).collect();
-            return Err(RestoredDataError::OtherMembers { restored: pairs.join(","), url: url.clone() }.into());
+            return Err(
+                RestoredDataError::OtherMembers { restored: pairs.join(","), url: url.clone() }.into()
+            );
         }
         // The restore's token is part of the digest. The servers need not be started with it.
         configured_members(&restored.members, CLUSTER_TOKEN_DEFAULT)

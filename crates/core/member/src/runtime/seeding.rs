@@ -90,7 +90,8 @@ pub fn bootstrap_from_backup(
     let (disks, open_config) = (empty_disks(config)?, open_config(config));
     opening::install_backup(&disks.data, &open_config, backup, 0)?;
     let bootstrap = initial_members.bootstrap_spec()?;
-    let bootstrapped = opening::bootstrap_restored(&disks.wal, disks.data.as_ref(), &open_config.wal, &bootstrap);
+    let bootstrapped =
+        opening::bootstrap_restored(&disks.wal, disks.data.as_ref(), &open_config.wal, &bootstrap);
     Ok(bootstrapped.map_err(SeedError::from)?)
 }
 

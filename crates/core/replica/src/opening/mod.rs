@@ -39,7 +39,9 @@ pub use cluster_switch::{
     respond_to_offer,
 };
 pub use offline::{ReplayError, StoredLog, read_log, replay_to_checkpoint};
-pub use restored::{RESTORED_FILE, RestoredData, backed_up_members, bootstrap_restored, install_backup, remove_unused_wal};
+pub use restored::{
+    RESTORED_FILE, RestoredData, backed_up_members, bootstrap_restored, install_backup, remove_unused_wal,
+};
 pub use seeding::{SeedError, seed};
 
 /// The generation of a store that was bootstrapped rather than installed from a snapshot.

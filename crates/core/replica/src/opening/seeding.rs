@@ -18,10 +18,7 @@ use quorate_ids::{ClusterTime, Incarnation, MemberId, MemberIdentity, RequestOri
 use quorate_models::{ChangeFeeds, ModelId, keys, tree};
 use quorate_store::{BackupError, Unpaced};
 
-use super::{
-    BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, open_log, open_store,
-    record_bootstrap,
-};
+use super::{BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, open_log, open_store, record_bootstrap};
 use crate::command_kinds::CommandKinds;
 use crate::envelope::Envelope;
 use crate::frame::SnapshotId;

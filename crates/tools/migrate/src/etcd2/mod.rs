@@ -39,7 +39,8 @@ pub(crate) fn read(dir: &Path, wal: Option<&Path>) -> Result<ImportedTree, Error
 pub(crate) fn member_ids(dir: &Path, wal: &Path) -> Option<Vec<u64>> {
     let (store, _) = replay(dir, wal, &mut Vec::new()).ok()?;
     let members = [CLUSTER, b"/members"].concat();
-    let id = |path: &[u8]| u64::from_str_radix(std::str::from_utf8(&path[members.len() + 1..]).ok()?, 16).ok();
+    let id =
+        |path: &[u8]| u64::from_str_radix(std::str::from_utf8(&path[members.len() + 1..]).ok()?, 16).ok();
     Some(store.descendants(&members).filter_map(id).collect::<Vec<_>>()).filter(|ids| !ids.is_empty())
 }
 

@@ -49,7 +49,9 @@ pub(super) fn unstarted_members(log: &WalContents) -> Option<Vec<Etcd3Member>> {
     const ADD_VOTER: i32 = 0;
     let added_member = |entry: &WalEntry| {
         let is_initial = entry.kind == ENTRY_CONF_CHANGE && entry.term == 1;
-        let change = ConfChange::decode(&entry.data[..]).ok().filter(|change| is_initial && change.kind == ADD_VOTER)?;
+        let change = ConfChange::decode(&entry.data[..])
+            .ok()
+            .filter(|change| is_initial && change.kind == ADD_VOTER)?;
         serde_json::from_slice::<Etcd3Member>(&change.context?).ok()
     };
     log.entries.first().filter(|first| first.index == 1)?;
