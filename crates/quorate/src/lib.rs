@@ -93,3 +93,7 @@ pub use quorate_server::validation::ConfigError;
 pub use quorate_snet_storage as storage;
 pub use quorate_tls::{TlsError, TlsSettings, TlsVersion, TlsVersionRange as TlsVersions};
 pub use server::Server;
+// The `quorate` binary assembles servers from its own configuration.
+#[cfg(feature = "etcd3")]
+#[doc(hidden)]
+pub use server::SHARED_APIS;

@@ -13,7 +13,7 @@ use crate::{ClusterId, ListenAddress, MemberHandle, MemberId, MemberStopped};
 
 /// The implementations that servers of every protocol borrow from other API crates.
 #[cfg(any(feature = "etcd3", feature = "etcd2", feature = "eventstore"))]
-pub(crate) const SHARED_APIS: SharedApis = SharedApis {
+pub const SHARED_APIS: SharedApis = SharedApis {
     #[cfg(feature = "etcd3")]
     in_process: Some(quorate_api_etcd3::server::default_apis),
     #[cfg(not(feature = "etcd3"))]
@@ -39,7 +39,7 @@ const CLIENT_PORT_APIS: ClientPortApis = ClientPortApis {
 
 /// A running member. If it is dropped without [`Server::shutdown`], it stops immediately and does not
 /// transfer leadership.
-pub struct Server(pub(crate) quorate_server::server::Server);
+pub struct Server(#[doc(hidden)] pub quorate_server::server::Server);
 
 impl Server {
     /// Starts a member: validates the configuration, opens the data directory, binds the ports and spawns the

@@ -79,7 +79,7 @@ impl BalsaState {
         &self,
         command: &Command,
     ) -> Result<AppliedResult<KeysResult>, BalsaResponse> {
-        let command = keys::encode(command);
+        let command = self.encode(command);
         let bytes_max = self.config.request_bytes_max;
         if command.len() > bytes_max {
             let bytes = command.len();
@@ -90,6 +90,10 @@ impl BalsaState {
         let applied = fairness::propose::<Keys>(&self.handle, command).await?;
         match applied.reply {
             KeysResult::Rejected { error, .. } => Err(error.into()),
+            KeysResult::StaleAuth { .. } if self.config.serves_authenticated_cluster => {
+                let reason = "the users changed while the request ran, and nothing was written; try again";
+                Err(BalsaResponse::error(StatusCode::SERVICE_UNAVAILABLE, reason))
+            }
             _ => Ok(applied),
         }
     }
@@ -157,7 +161,7 @@ impl BalsaState {
         let ttl_seconds = i64::try_from(seconds).unwrap_or(i64::MAX).max(seconds_min);
         for _ in 0..LEASE_ATTEMPTS_MAX {
             let grant =
-                keys::encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
+                self.encode(&Command::LeaseGrant { id: lease::next_id(&self.lease_ids), ttl_seconds });
             match fairness::propose::<Keys>(&self.handle, grant).await?.reply {
                 KeysResult::LeaseGrant { id, ttl_seconds, .. } => return Ok((id, ttl_seconds)),
                 KeysResult::Rejected { error: KeysError::LeaseExists { .. }, .. } => {}

@@ -14,6 +14,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod console;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -37,6 +38,7 @@ use quorate_net::listener::{
     Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, RequestBody, ResponseFuture, ShutdownSignal,
     read_full_body,
 };
+use quorate_net::passwords::{COST_DEFAULT, PasswordHasher};
 
 use parameters::Parameters;
 
@@ -50,6 +52,9 @@ pub struct Config {
     pub prefix: String,
     /// The token that all requests must present, except health checks.
     pub token: Option<String>,
+    /// Whether the API stays available while the cluster requires authentication. Requests must then present
+    /// the token, or the password of a user with the root role.
+    pub serves_authenticated_cluster: bool,
     /// The maximum size of a command, in bytes.
     pub request_bytes_max: usize,
     /// The election timeout. The minimum TTL is one and a half times this value.
@@ -66,6 +71,7 @@ impl Default for Config {
         Self {
             prefix: "balsa/".to_owned(),
             token: None,
+            serves_authenticated_cluster: false,
             request_bytes_max: 1536 * 1024,
             election_timeout: Duration::from_secs(1),
             raft_https: false,
@@ -90,6 +96,7 @@ struct BalsaState {
     handle: MemberHandle,
     config: Config,
     lease_ids: AtomicU64,
+    passwords: PasswordHasher,
     /// The start of the latest completed quorum round (ReadIndex); see [`BalsaState::last_quorum_round`].
     last_quorum_round: Mutex<Option<Instant>>,
 }
@@ -103,7 +110,8 @@ impl BalsaApi {
         let lease_ids =
             AtomicU64::new(quorate_api_etcd3::lease::first_id(handle.identity().member) ^ LEASE_ID_OFFSET);
         let last_quorum_round = Mutex::new(None);
-        Self(Arc::new(BalsaState { handle, config, lease_ids, last_quorum_round }))
+        let passwords = PasswordHasher::new(COST_DEFAULT);
+        Self(Arc::new(BalsaState { handle, config, lease_ids, passwords, last_quorum_round }))
     }
 }
 
@@ -210,10 +218,8 @@ impl BalsaState {
             // Anyone may call these endpoints, and they need no body.
             return self.dispatch(endpoint, &parameters, false, Bytes::new()).await;
         }
-        if !self.has_valid_token(&head.headers, &parameters) {
-            return Err(BalsaResponse::unauthorized());
-        }
-        self.reject_if_etcd_auth_enabled()?;
+        let is_administrator = self.is_administrator(&head.headers).await;
+        self.authorize(is_administrator, &head.headers, &parameters)?;
         let is_form = parameters::is_form(&head.headers)?;
         // Hold the reservation until the response is ready, because the body or data derived from it stays in
         // memory until then.
@@ -222,28 +228,15 @@ impl BalsaState {
         if is_form {
             parameters.add_form(&body)?;
         }
-        if !self.has_valid_token(&head.headers, &parameters) {
-            return Err(BalsaResponse::unauthorized());
-        }
-        self.reject_if_etcd_auth_enabled()?;
+        self.authorize(is_administrator, &head.headers, &parameters)?;
         if endpoint.changes_cluster(&parameters) {
             self.reject_if_any_auth_enabled().await?;
         }
         let response = self.dispatch(endpoint, &parameters, is_form, body).await;
         // Check again: authentication may have been enabled while the request ran, and the result could
         // reflect later state.
-        self.reject_if_etcd_auth_enabled()?;
+        self.authorize(is_administrator, &head.headers, &parameters)?;
         response
-    }
-
-    /// Rejects the request if etcd v3 authentication is enabled. balsa has no users, and it must not expose
-    /// keys that etcd protects.
-    fn reject_if_etcd_auth_enabled(&self) -> Result<(), BalsaResponse> {
-        if self.handle.feed().enforced_auth_revision() == quorate_models::AuthRevision(0) {
-            return Ok(());
-        }
-        let reason = "this cluster requires authentication; use an etcd v3 client with a user";
-        Err(BalsaResponse::error(StatusCode::FORBIDDEN, reason))
     }
 
     /// Rejects a membership change if authentication is enabled for any API, because adding a member gives

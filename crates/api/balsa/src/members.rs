@@ -98,7 +98,8 @@ fn raft_address(member: &Member) -> &str {
 
 /// Returns the URL at which a node serves clients. It is empty until the node has published it.
 pub(super) fn http_address(member: &Member) -> String {
-    member.client_urls.first().cloned().unwrap_or_default()
+    let url = quorate_server::advertised::api_url(&member.client_urls, "balsa");
+    url.or(member.client_urls.first().map(String::as_str)).unwrap_or_default().to_owned()
 }
 
 fn join_error_response(error: JoinError) -> BalsaResponse {

@@ -15,7 +15,7 @@ use quorate_net::listener::{Api, ApiSet};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::reject_etcd_data;
-use quorate_server::ports::listen_config;
+use quorate_server::ports::{ApiPort, PortServices, listen_config};
 use quorate_server::server::{Server, ServerParts, SharedApis, StartError};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
@@ -107,7 +107,10 @@ impl Settings {
         }
     }
 
-    fn config(&self, token: &str) -> ServerConfig {
+    /// Returns the settings that every server has.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn server_config(&self) -> ServerConfig {
         let scheme = |tls: &TlsSettings| if tls.has_certificate() { "https" } else { "http" };
         let (http, raft) = (scheme(&self.http_tls), scheme(&self.raft_tls));
         let mut config = ServerConfig {
@@ -122,7 +125,7 @@ impl Settings {
             ..ServerConfig::new(&self.node_id)
         };
         config.member.data_dir = Some(self.volume_dir.clone());
-        config.member.initial_cluster_token = token.to_owned();
+        config.member.initial_cluster_token.clear();
         config.member.checkpoint_entries = self.snapshot_entries;
         config.member.learners_max = LEARNERS_MAX;
         config.member.force_new_cluster = self.force_new_cluster;
@@ -131,6 +134,13 @@ impl Settings {
             true if self.token.is_some() => JoinPolicy::Named,
             true => JoinPolicy::AddedOnly,
         };
+        // Show the operator a textbook Raft election, which begins with a full election timeout.
+        config.member.early_first_election = false;
+        config.member.log_retained_bytes = self.log_retained_bytes;
+        if !self.join.is_empty() && !self.force_new_cluster {
+            let join = JoinConfig::new(self.join.iter().map(|address| format!("{raft}://{address}")));
+            config.member.join = Some(JoinConfig { auto_promote: self.voter, timeout: JOIN_TIMEOUT, ..join });
+        }
         config
     }
 
@@ -139,7 +149,7 @@ impl Settings {
     /// # Errors
     /// Returns a [`ConfigError`] that names the invalid setting. Correct it and try again.
     pub fn check(&self) -> Result<(), ConfigError> {
-        self.config("checked").check().map(|_| ())
+        self.server_config().check().map(|_| ())
     }
 }
 
@@ -156,47 +166,72 @@ pub fn start(
     sink: Arc<dyn ConsoleSink>,
     shared: SharedApis,
 ) -> Result<Server, StartError> {
-    settings.check()?;
-    reject_etcd_data(&settings.volume_dir, "balsa")?;
-    check_first_node_is_chosen(settings)?;
-    let token = bootstrap_token(&settings.volume_dir).map_err(|source| {
-        let what = format!("the directory {}", settings.volume_dir.display());
-        quorate_member::StartError::Io { context: what, source }
-    })?;
-    let validated = settings.config(&token).check()?;
+    let options = NodeOptions {
+        key_prefix: settings.key_prefix.clone(),
+        token: settings.token.clone(),
+        // etcd clients cannot send the token, so they are served only if none is required.
+        serves_etcd3: settings.token.is_none(),
+        is_first_node: settings.is_first_node,
+        sink,
+    };
+    start_node(settings.server_config(), options, shared)
+}
+
+/// The settings of a node besides those that every server has.
+pub struct NodeOptions {
+    /// See [`Settings::key_prefix`].
+    pub key_prefix: String,
+    /// See [`Settings::token`].
+    pub token: Option<String>,
+    /// Whether the HTTP port also serves the etcd v3 API.
+    pub serves_etcd3: bool,
+    /// See [`Settings::is_first_node`].
+    pub is_first_node: bool,
+    /// The destination of the console output.
+    pub sink: Arc<dyn ConsoleSink>,
+}
+
+/// Like [`start`], with the settings that every server has given separately. An empty cluster token is
+/// replaced by one that is unique to the volume.
+pub fn start_node(
+    mut config: ServerConfig,
+    options: NodeOptions,
+    shared: SharedApis,
+) -> Result<Server, StartError> {
+    config.check()?;
+    if let Some(volume) = config.member.data_dir.clone() {
+        reject_etcd_data(&volume, "balsa")?;
+        if !options.is_first_node {
+            check_bootstrap_is_decided(&config, &volume)?;
+        }
+        if config.member.initial_cluster_token.is_empty() {
+            config.member.initial_cluster_token = bootstrap_token(&volume).map_err(|source| {
+                let what = format!("the directory {}", volume.display());
+                quorate_member::StartError::Io { context: what, source }
+            })?;
+        }
+    }
+    let validated = config.check()?;
     let client_tls = tls::client_acceptor(&validated).map_err(ConfigError::from)?;
     let peer_tls = tls::peer_tls(&validated).map_err(ConfigError::from)?;
-    let raft_https = settings.raft_tls.has_certificate();
-    let console = Arc::new(BalsaConsole::new(sink, settings.raft_advertise.clone()));
+    let peer_url = &config.effective_peer_urls()[0];
+    let raft_address = peer_url.split_once("://").map_or("", |(_, address)| address);
+    let console = Arc::new(BalsaConsole::new(options.sink, raft_address.to_owned()));
     let mut member = validated.member_config(peer_tls);
     member.observer = Some(spawn_console_thread(Arc::clone(&console))?);
-    // Show the operator a textbook Raft election, which begins with a full election timeout.
-    member.early_first_election = false;
-    member.log_retained_bytes = settings.log_retained_bytes;
-    if !settings.join.is_empty() && !settings.force_new_cluster {
-        let scheme = if raft_https { "https" } else { "http" };
-        let peers = settings.join.iter().map(|address| format!("{scheme}://{address}"));
-        let join = JoinConfig::new(peers);
-        member.join = Some(JoinConfig { auto_promote: settings.voter, timeout: JOIN_TIMEOUT, ..join });
-    }
-    let api_settings = crate::Config {
-        prefix: settings.key_prefix.clone(),
-        token: settings.token.clone(),
-        raft_https,
-        console,
-        ..crate::Config::default()
-    };
+    let api_settings =
+        crate::Config { token: options.token, console, ..api_config(&validated, &options.key_prefix) };
+    let serves_etcd3 = options.serves_etcd3;
     // The APIs served on the HTTP port, and those served to in-process clients.
     let (port, local) = (ApiSet::default(), ApiSet::default());
     let mut listen = listen_config(&validated, client_tls.as_ref(), &port);
     listen.local = local.clone();
-    let api_config = validated.clone();
+    let server_config = validated.clone();
     let api_binder = Box::new(move |member: &RunningMember| {
-        let etcd = default_apis(&member.handle(), &api_config);
+        let etcd = default_apis(&member.handle(), &server_config);
         let mut apis: Vec<Arc<dyn Api>> =
             vec![Arc::new(BalsaApi::new(member.handle(), api_settings.clone()))];
-        // etcd clients cannot send the token, so they are served only if none is required.
-        if api_settings.token.is_none() {
+        if serves_etcd3 {
             apis.extend(etcd.iter().cloned());
         }
         port.replace(apis);
@@ -208,9 +243,13 @@ pub fn start(
 }
 
 /// Refuses to bootstrap with the restored data of several nodes, unless the operator chose this node.
-fn check_first_node_is_chosen(settings: &Settings) -> Result<(), quorate_member::StartError> {
-    let Some(restored) = quorate_member::read_restored_data(&settings.volume_dir)? else { return Ok(()) };
-    let is_decided = settings.is_first_node || settings.force_new_cluster || !settings.join.is_empty();
+fn check_bootstrap_is_decided(
+    config: &ServerConfig,
+    volume: &Path,
+) -> Result<(), quorate_member::StartError> {
+    let Some(restored) = quorate_member::read_restored_data(volume)? else { return Ok(()) };
+    let is_decided =
+        config.member.force_new_cluster || config.member.join.is_some() || config.initial_cluster.is_some();
     if is_decided || !restored.members.is_empty() || restored.former_peers.len() <= 1 {
         return Ok(());
     }
@@ -222,15 +261,28 @@ fn check_first_node_is_chosen(settings: &Settings) -> Result<(), quorate_member:
 /// Creates the balsa API for the client ports of an etcd v3 server. `prefix` is prepended to every key.
 #[must_use]
 pub fn api_with_prefix(handle: &MemberHandle, validated: &ValidatedConfig, prefix: &str) -> Arc<dyn Api> {
-    let config = crate::Config {
+    Arc::new(BalsaApi::new(handle.clone(), api_config(validated, prefix)))
+}
+
+/// Returns ports that serve the balsa API at `urls`, for a member that also serves other APIs.
+#[must_use]
+pub fn api_port(urls: Vec<String>, prefix: String, token: Option<String>) -> ApiPort {
+    ApiPort::with_services("balsa.listen", urls, move |handle, validated| {
+        let config = crate::Config { token: token.clone(), ..api_config(validated, &prefix) };
+        PortServices { api: Arc::new(BalsaApi::new(handle.clone(), config)), protocol: None }
+    })
+}
+
+fn api_config(validated: &ValidatedConfig, prefix: &str) -> crate::Config {
+    crate::Config {
         prefix: prefix.to_owned(),
+        serves_authenticated_cluster: validated.config.authentication.is_some(),
         request_bytes_max: validated.config.member.request_bytes_max,
         election_timeout: validated.config.member.election_timeout,
         raft_https: validated.listen_peer.has_tls(),
         bodies: validated.bodies.clone(),
         ..crate::Config::default()
-    };
-    Arc::new(BalsaApi::new(handle.clone(), config))
+    }
 }
 
 /// Spawns a thread that feeds the member's events to `console`, and returns the observer to install in the

@@ -160,7 +160,7 @@ impl BalsaState {
         let moved = self.stage_and_move(lease, &pairs, replace).await;
         // After a successful restore the lease has no keys. Otherwise revoking it deletes the staged keys,
         // and if that fails they expire with the lease.
-        let revoke = keys::encode(&Command::LeaseRevoke { id: lease });
+        let revoke = self.encode(&Command::LeaseRevoke { id: lease });
         let _ = self.handle.propose::<Keys>(revoke).await;
         let RestoreResult { index, replaced } = moved?;
         Ok(BalsaResponse::ok(&json!({ "keys": pairs.len(), "replaced": replaced, "index": index.0 })))
@@ -230,7 +230,7 @@ impl BalsaState {
         lease: i64,
         move_command: MovePrefix,
     ) -> Result<RestoreResult, BalsaResponse> {
-        let command = keys::encode(&Command::Move(move_command));
+        let command = self.encode(&Command::Move(move_command));
         let mut unknown_since: Option<Instant> = None;
         loop {
             let error = match self.handle.propose::<Keys>(command.clone()).await {

@@ -60,7 +60,9 @@ impl ColoniesState {
         let ports = configured.cloned().unwrap_or_else(|| {
             let url = member.peer_urls.first().and_then(|url| url.parse::<http::Uri>().ok());
             let host = url.as_ref().and_then(http::Uri::host).unwrap_or_default().to_owned();
-            ServerPorts { name: member.name.clone(), host, ..ServerPorts::default() }
+            let api_url = quorate_server::advertised::api_url(&member.client_urls, "colonies");
+            let api = api_url.and_then(|url| url.parse::<http::Uri>().ok()?.port_u16()).unwrap_or(0);
+            ServerPorts { name: member.name.clone(), host, api, ..ServerPorts::default() }
         });
         let port_of = |urls: &[String]| {
             urls.first()

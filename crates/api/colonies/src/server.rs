@@ -109,7 +109,14 @@ impl Settings {
     pub fn port(&self) -> ApiPort {
         let scheme = if self.tls.has_certificate() { "https" } else { "http" };
         let urls = [format!("{scheme}://{}:{}", self.api_host, self.api_port)];
-        let config = crate::Config {
+        api_port(urls.into(), self.api_config()).tls(self.tls.clone())
+    }
+
+    /// Returns the options of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn api_config(&self) -> crate::Config {
+        crate::Config {
             request_bytes_max: self.request_bytes_max,
             response_bytes_max: self.response_bytes_max,
             timezone: self.timezone.clone(),
@@ -121,11 +128,7 @@ impl Settings {
                 tls: self.tls.has_certificate(),
             },
             ..crate::Config::default()
-        };
-        ApiPort::new(API_PORT_SETTING, urls, move |handle, bodies| {
-            Colonies::new(handle.clone(), crate::Config { bodies: bodies.clone(), ..config.clone() })
-        })
-        .tls(self.tls.clone())
+        }
     }
 
     /// Validates the settings without opening a socket or modifying a file.
@@ -135,6 +138,14 @@ impl Settings {
     pub fn check(&self) -> Result<(), ConfigError> {
         server_config(self).check().map(|_| ())
     }
+}
+
+/// Returns ports that serve the Colonies API at `urls`.
+#[must_use]
+pub fn api_port(urls: Vec<String>, config: crate::Config) -> ApiPort {
+    ApiPort::new(API_PORT_SETTING, urls, move |handle, bodies| {
+        Colonies::new(handle.clone(), crate::Config { bodies: bodies.clone(), ..config.clone() })
+    })
 }
 
 /// Returns the settings of the member behind a Colonies server, including the port of the API.

@@ -181,7 +181,7 @@ fn flag(lookup: EnvLookup<'_>, name: &str) -> Result<bool, String> {
 }
 
 /// Parses `name=host:peerport:relayport:apiport`.
-fn parse_server(text: &str) -> Result<ServerPorts, String> {
+pub fn parse_server(text: &str) -> Result<ServerPorts, String> {
     let malformed = || {
         format!(
             "--initial-cluster: {text:?} must have the form NAME=HOST:ETCDPEERPORT:RELAYPORT:APIPORT, \

@@ -33,7 +33,8 @@ impl MachineInfo {
         let first = |urls: &[String]| urls.first().cloned().unwrap_or_default();
         Self {
             name: member.name.clone(),
-            client_url: first(&member.client_urls),
+            client_url: quorate_server::advertised::api_url(&member.client_urls, "etcd2")
+                .map_or_else(|| first(&member.client_urls), str::to_owned),
             peer_url: first(&member.peer_urls),
         }
     }

@@ -9,6 +9,7 @@ use quorate_net::forms::media_type;
 use quorate_net::listener::{Body, BodyReservation, JSON, RequestBody, not_allowed, reply};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
+use quorate_server::advertised;
 
 use super::auth::{RequiredPermission, StatusError};
 use super::json::{array, quoted};
@@ -43,7 +44,11 @@ impl From<RequestError> for StatusError {
 
 fn member_json(member: &Member) -> String {
     let (id, name) = (member.id, quoted(&member.name));
-    let [peer, client] = [&member.peer_urls, &member.client_urls].map(|urls| array(urls.iter().map(quoted)));
+    let client_urls = match advertised::api_url(&member.client_urls, "etcd2") {
+        Some(url) => vec![url.to_owned()],
+        None => advertised::without_attributes(&member.client_urls),
+    };
+    let [peer, client] = [&member.peer_urls, &client_urls].map(|urls| array(urls.iter().map(quoted)));
     format!(r#"{{"id":"{id}","name":{name},"peerURLs":{peer},"clientURLs":{client}}}"#)
 }
 

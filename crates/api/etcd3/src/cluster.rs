@@ -16,7 +16,7 @@ fn member_message(member: &Member) -> pb::Member {
         id: member.id.0,
         name: member.name.clone(),
         peer_ur_ls: member.peer_urls.clone(),
-        client_ur_ls: member.client_urls.clone(),
+        client_ur_ls: quorate_server::advertised::without_attributes(&member.client_urls),
         is_learner: member.is_learner,
     }
 }

@@ -5,6 +5,7 @@ use quorate_eventstore_wire::eventstore::gossip::{ClusterInfo, EndPoint, MemberI
 use quorate_eventstore_wire::eventstore::server_features::{SupportedMethod, SupportedMethods};
 use quorate_ids::{LogIndex, MemberId};
 use quorate_replica::Member;
+use quorate_server::advertised;
 
 use super::bootstrap::BootstrapState;
 use super::leadership::priority_of;
@@ -66,14 +67,17 @@ impl EventStoreState {
         let status = self.handle.status();
         let info_of = |member: &Member| {
             let configured = self.config.nodes.iter().find(|node| node.name == member.name);
+            let urls = match advertised::api_url(&member.client_urls, "eventstore") {
+                Some(url) => vec![url.to_owned()],
+                None => advertised::without_attributes(&member.client_urls),
+            };
             let clients = match configured {
                 Some(node) => HostPort { host: node.host.clone(), port: node.port },
-                None => parse_host_port(member.client_urls.first()?)?,
+                None => parse_host_port(urls.first()?)?,
             };
             let tcp = member.client_urls.iter().find_map(|url| parse_host_port(url.strip_prefix(TCP_URL)?));
-            let has_tls = member.client_urls.first().is_some_and(|url| url.starts_with("https://"));
-            let second_url =
-                member.client_urls.get(1).filter(|url| configured.is_none() && !url.starts_with(TCP_URL));
+            let has_tls = urls.first().is_some_and(|url| url.starts_with("https://"));
+            let second_url = urls.get(1).filter(|_| configured.is_none());
             let internal = second_url.and_then(|url| parse_host_port(url)).unwrap_or_else(|| clients.clone());
             let peers = member.peer_urls.first().and_then(|url| parse_host_port(url)).unwrap_or_default();
             let state = match () {

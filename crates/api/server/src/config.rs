@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_net::listener::WebRules;
 use quorate_tls::TlsSettings;
 
+use crate::authentication::RequiredAuthentication;
 use crate::ports::ApiPort;
 use crate::traces::TraceSettings;
 
@@ -60,6 +61,8 @@ pub struct ServerConfig {
     pub clients: ConnectionLimits,
     pub client_tls: TlsSettings,
     pub peer_tls: TlsSettings,
+    /// If set, the member serves no clients until its cluster requires authentication.
+    pub authentication: Option<RequiredAuthentication>,
     /// Where to export traces. `None` disables tracing.
     pub traces: Option<TraceSettings>,
     /// Additional ports, each with an API of its own.
@@ -89,6 +92,7 @@ impl ServerConfig {
             clients: ConnectionLimits::default(),
             client_tls: TlsSettings::default(),
             peer_tls: TlsSettings::default(),
+            authentication: None,
             traces: None,
             api_ports: Vec::new(),
             console: String::new(),

@@ -7,6 +7,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod advertised;
+pub mod authentication;
 pub mod background;
 pub mod config;
 pub mod console;

@@ -8,18 +8,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::{ListenAddress, MemberHandle};
-use quorate_net::listener::{Api, ApiSet, BodyBudget, ListenConfig, ListenPort};
-use quorate_tls::{TlsAcceptor, TlsError};
+use quorate_member::{ListenAddress, MemberHandle, RunningMember};
+use quorate_net::listener::{Api, ApiSet, BodyBudget, ListenConfig, ListenPort, Protocol, ProtocolSlot};
+use quorate_tls::TlsAcceptor;
 
+use crate::server::ApiBinder;
 use crate::tls::{self, ListenAddresses};
 use crate::url::Url;
-use crate::validation::ValidatedConfig;
+use crate::validation::{ConfigError, ValidatedConfig};
 
 /// The interval used when keep-alive pings are disabled by a configured interval of zero.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
-type ApiFactory = dyn Fn(&MemberHandle, &BodyBudget) -> Arc<dyn Api> + Send + Sync;
+type ApiFactory = dyn Fn(&MemberHandle, &ValidatedConfig) -> PortServices + Send + Sync;
+
+/// What an [`ApiPort`] serves.
+pub struct PortServices {
+    pub api: Arc<dyn Api>,
+    /// The protocol for the port of [`ApiPort::protocol_url`].
+    pub protocol: Option<Arc<dyn Protocol>>,
+}
 
 /// Additional ports that serve their own API, besides the etcd client ports. See `Config::api_port`.
 #[derive(Clone)]
@@ -29,6 +37,7 @@ pub struct ApiPort {
     /// The port's own TLS settings. `None` uses those of the other client ports.
     pub(crate) tls: Option<tls::TlsSettings>,
     host_names: Vec<String>,
+    pub(crate) protocol_url: Option<String>,
     make_api: Arc<ApiFactory>,
 }
 
@@ -44,14 +53,28 @@ impl ApiPort {
         urls: impl IntoIterator<Item = impl Into<String>>,
         make_api: impl Fn(&MemberHandle, &BodyBudget) -> F + Send + Sync + 'static,
     ) -> Self {
-        let urls = urls.into_iter().map(Into::into).collect();
-        Self {
-            setting,
-            urls,
-            tls: None,
-            host_names: Vec::new(),
-            make_api: Arc::new(move |handle, bodies| Arc::new(make_api(handle, bodies))),
-        }
+        Self::with_services(setting, urls, move |handle, validated| PortServices {
+            api: Arc::new(make_api(handle, &validated.bodies)),
+            protocol: None,
+        })
+    }
+
+    /// Like [`ApiPort::new`], for an API that depends on the server's settings or has a second protocol.
+    #[doc(hidden)]
+    pub fn with_services(
+        setting: &'static str,
+        urls: impl IntoIterator<Item = impl Into<String>>,
+        make_api: impl Fn(&MemberHandle, &ValidatedConfig) -> PortServices + Send + Sync + 'static,
+    ) -> Self {
+        let (urls, make_api) = (urls.into_iter().map(Into::into).collect(), Arc::new(make_api));
+        Self { setting, urls, tls: None, host_names: Vec::new(), protocol_url: None, make_api }
+    }
+
+    /// Adds a port for [`PortServices::protocol`]. It uses TLS if `url` starts with `https://`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn protocol_url(self, url: Option<String>) -> Self {
+        Self { protocol_url: url, ..self }
     }
 
     /// Gives these ports their own TLS settings instead of those of the other client ports.
@@ -66,6 +89,11 @@ impl ApiPort {
     pub fn host_names(self, host_names: Vec<String>) -> Self {
         Self { host_names, ..self }
     }
+
+    /// Returns the API that these ports serve for a member.
+    pub(crate) fn api(&self, handle: &MemberHandle, validated: &ValidatedConfig) -> Arc<dyn Api> {
+        (self.make_api)(handle, validated).api
+    }
 }
 
 impl fmt::Debug for ApiPort {
@@ -74,39 +102,52 @@ impl fmt::Debug for ApiPort {
     }
 }
 
-/// The additional ports of a server, one group for each [`ApiPort`].
-pub struct AdditionalPorts {
-    groups: Vec<(ApiPort, ApiSet)>,
-    bodies: BodyBudget,
-}
-
-impl AdditionalPorts {
-    /// Appends the ports to `config`. Those without TLS settings of their own use `tls`.
-    pub fn add(
-        validated: &ValidatedConfig,
-        tls: Option<&Arc<TlsAcceptor>>,
-        config: &mut ListenConfig,
-    ) -> Result<Self, TlsError> {
-        let mut groups = Vec::new();
-        for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
-            let port_tls = port.tls.clone().filter(|_| tls::has_tls(addresses));
-            let port_tls = port_tls.map(|settings| {
-                tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings })
-            });
-            let apis = ApiSet::default();
-            config.ports.extend(ports(addresses, port_tls.transpose()?.as_ref().or(tls), &apis));
-            config.trusted_hosts.extend_from_slice(&port.host_names);
-            groups.push((port.clone(), apis));
+/// Adds the ports of every [`ApiPort`] to `listen`, in the order that [`BoundAddrs::new`] expects, and returns
+/// a binder that also serves them.
+pub(crate) fn add_api_ports(
+    validated: &ValidatedConfig,
+    listen: &mut ListenConfig,
+    inner: Box<dyn ApiBinder>,
+) -> Result<Box<dyn ApiBinder>, ConfigError> {
+    let mut shared_tls = listen.ports.iter().find_map(|port| port.tls.clone());
+    let mut index = validated.listen_client.addresses.len()
+        + validated.listen_http.len()
+        + validated.listen_metrics.len();
+    let mut groups = Vec::new();
+    for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
+        let protocol_addresses =
+            validated.config.extra_client_addresses(port.setting, port.protocol_url.as_slice())?;
+        let acceptor = match port.tls.clone() {
+            _ if !tls::has_tls(addresses) && !tls::has_tls(&protocol_addresses) => None,
+            Some(settings) => {
+                Some(tls::acceptor(validated, &tls::PortConfig { addresses: addresses.clone(), settings })?)
+            }
+            None => {
+                if shared_tls.is_none() {
+                    shared_tls = Some(tls::acceptor(validated, &validated.listen_client)?);
+                }
+                shared_tls.clone()
+            }
+        };
+        let (apis, protocol) = (ApiSet::default(), ProtocolSlot::default());
+        listen.ports.splice(index..index, ports(addresses, acceptor.as_ref(), &apis));
+        index += addresses.len();
+        for port in ports(&protocol_addresses, acceptor.as_ref(), &ApiSet::default()) {
+            listen.ports.push(ListenPort { raw_protocol: Some(protocol.clone()), ..port });
         }
-        Ok(Self { groups, bodies: validated.bodies.clone() })
+        listen.trusted_hosts.extend_from_slice(&port.host_names);
+        groups.push((port.clone(), apis, protocol));
     }
-
-    /// Makes all of the ports serve this member.
-    pub fn serve(&self, handle: &MemberHandle) {
-        for (port, apis) in &self.groups {
-            apis.replace(vec![(port.make_api)(handle, &self.bodies)]);
+    let validated = validated.clone();
+    Ok(Box::new(move |member: &RunningMember| {
+        inner.bind(member)?;
+        for (port, apis, protocol) in &groups {
+            let services = (port.make_api)(&member.handle(), &validated);
+            apis.replace(vec![services.api]);
+            services.protocol.into_iter().for_each(|served| protocol.replace(served));
         }
-    }
+        Ok(())
+    }))
 }
 
 /// The bound addresses of a server's client ports.

@@ -16,11 +16,13 @@ use std::time::Duration;
 use quorate_admin::certificates::CertificateExpiryCollector;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{ListenAddress, MemberHandle, RunningMember, ShutdownDrain, with_current_subscriber};
-use quorate_net::listener::{self, Api, ListenConfig, ListenError, LocalPort, RunningListener};
+use quorate_net::listener::{self, Api, ApiSet, ListenConfig, ListenError, LocalPort, RunningListener};
 
+use crate::authentication::AuthenticationGate;
+use crate::config::ServerConfig;
 use crate::data_dir::DataDirError;
 use crate::marker::MarkerError;
-use crate::ports::BoundAddrs;
+use crate::ports::{ApiPort, BoundAddrs, add_api_ports, listen_config};
 use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::tls;
 use crate::traces::TraceExporter;
@@ -131,6 +133,7 @@ pub struct Server {
     addrs: BoundAddrs,
     console_url: Option<String>,
     peers: Vec<ListenAddress>,
+    gate: Option<AuthenticationGate>,
     // Field order matters on drop: the ports must close before the member stops.
     serving: RunningListener,
     supervisor: MemberSupervisor,
@@ -138,13 +141,44 @@ pub struct Server {
 }
 
 impl Server {
+    /// Starts a member whose client ports serve the API of `port`. The addresses and TLS settings of those
+    /// ports are the ones in `config`.
+    pub fn start_with_api(
+        config: &ServerConfig,
+        port: ApiPort,
+        shared: SharedApis,
+    ) -> Result<Self, StartError> {
+        let validated = config.check()?;
+        let client_tls = tls::client_acceptor(&validated).map_err(ConfigError::from)?;
+        let member = validated.member_config(tls::peer_tls(&validated).map_err(ConfigError::from)?);
+        let (clients, local) = (ApiSet::default(), ApiSet::default());
+        let mut listen = listen_config(&validated, client_tls.as_ref(), &clients);
+        listen.local = local.clone();
+        let api_config = validated.clone();
+        let api_binder = Box::new(move |member: &RunningMember| {
+            clients.replace(vec![port.api(&member.handle(), &api_config)]);
+            local.replace(shared.in_process_apis(&member.handle(), &api_config));
+            Ok(())
+        });
+        let exporter = TraceExporter::from_config(&validated)?;
+        Self::compose(ServerParts { validated, member, listen, api_binder, exporter, shared })
+    }
+
     /// Starts the member, binds the APIs to it, opens the ports and starts the supervisor.
     pub fn compose(parts: ServerParts) -> Result<Self, StartError> {
         let ServerParts { validated, member, mut listen, api_binder, exporter, shared } = parts;
+        let api_binder = add_api_ports(&validated, &mut listen, api_binder)?;
         let api_binder = match shared.console {
             Some(add) => add(&validated, &mut listen, api_binder),
             None if validated.console.is_none() => api_binder,
             None => return Err(ConfigError::MissingFeature { setting: "console", feature: "console" }.into()),
+        };
+        let (gate, api_binder) = match validated.config.authentication.clone() {
+            Some(settings) => {
+                let gate = AuthenticationGate::default();
+                (Some(gate.clone()), gate.guard(settings, &listen, api_binder))
+            }
+            None => (None, api_binder),
         };
         let client_acceptors = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
         let expiries = CertificateExpiryCollector::new(client_acceptors, member.peer_tls.acceptor.clone());
@@ -177,7 +211,17 @@ impl Server {
             advertise_client_urls: advertise_client_urls.clone(),
         };
         let supervisor = MemberSupervisor::start(member, serving_config).map_err(StartError::Thread)?;
-        Ok(Self { name, advertise_client_urls, addrs, console_url, peers, serving, supervisor, exporter })
+        Ok(Self {
+            name,
+            advertise_client_urls,
+            addrs,
+            console_url,
+            peers,
+            gate,
+            serving,
+            supervisor,
+            exporter,
+        })
     }
 
     /// Waits until this member can serve requests: a leader is known, the member has applied every previously
@@ -197,11 +241,11 @@ impl Server {
                 handle.publish(&self.name, &self.advertise_client_urls).await
             };
             match published.await {
-                Ok(()) => return Ok(()),
-                Err(_) if stop_reason.borrow().is_some() => return Err(self.stopped().await),
-                // There is no leader yet, the leader changed, or the member is being merged. Publishing is
-                // idempotent, so retry.
-                Err(_) => tokio::time::sleep(READY_RETRY_INTERVAL).await,
+                Ok(()) if self.gate.as_ref().is_none_or(AuthenticationGate::is_open) => return Ok(()),
+                _ if stop_reason.borrow().is_some() => return Err(self.stopped().await),
+                // There is no leader yet, the leader changed, the member is being merged, or authentication
+                // is not enabled yet. Publishing is idempotent, so retry.
+                _ => tokio::time::sleep(READY_RETRY_INTERVAL).await,
             }
         }
     }

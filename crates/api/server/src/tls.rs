@@ -123,10 +123,7 @@ pub fn client_acceptor(validated: &ValidatedConfig) -> Result<Option<Arc<TlsAcce
     let listen = &validated.listen_client;
     listen.warn_about_settings(PortKind::Client);
     let all = [&listen.addresses, &validated.listen_http, &validated.listen_metrics];
-    let sharing =
-        validated.config.api_ports.iter().zip(&validated.listen_apis).filter(|(port, _)| port.tls.is_none());
-    let mut all = all.into_iter().chain(sharing.map(|(_, addresses)| addresses));
-    if !all.any(|addresses| has_tls(addresses)) {
+    if !all.into_iter().any(|addresses| has_tls(addresses)) {
         return Ok(None);
     }
     acceptor(validated, listen).map(Some)

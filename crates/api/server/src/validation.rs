@@ -198,7 +198,7 @@ impl ServerConfig {
     }
 
     /// Parses an optional list of client URLs in addition to `listen-client-urls`.
-    fn extra_client_addresses(
+    pub(crate) fn extra_client_addresses(
         &self,
         setting: &'static str,
         texts: &[String],

@@ -22,6 +22,7 @@ mod security;
 mod server;
 mod workflow;
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -88,9 +89,12 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Err(status) => return status,
     };
     let verbose = options.verbose || session::variable("COLONIES_VERBOSE").as_deref() == Some("true");
+    // Like the original, a server counts seconds on a terminal, and otherwise logs the time of day.
+    let is_server =
+        matches!(&command, Command::Server(server) if matches!(**server, server::ServerCommand::Start(_)));
     let settings = logging::Settings {
         level: if verbose { LevelFilter::DEBUG } else { LevelFilter::INFO },
-        format: Format::Elapsed,
+        format: if is_server && !std::io::stderr().is_terminal() { Format::Console } else { Format::Elapsed },
         outputs: vec!["stderr".to_owned()],
         rotation: None,
     };

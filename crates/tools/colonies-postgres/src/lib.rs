@@ -34,31 +34,31 @@ const SSL_REQUEST: u64 = 8 << 32 | 80_877_103;
 pub struct PostgresArgs {
     /// Database host
     #[arg(long, env = "COLONIES_DB_HOST", default_value = "localhost")]
-    dbhost: String,
+    pub dbhost: String,
     /// Database port
     // Parsed only when needed: in Kubernetes, a service named colonies-db sets this variable to a URL.
     #[arg(long, env = "COLONIES_DB_PORT", default_value = "5432")]
-    dbport: String,
+    pub dbport: String,
     /// Database name
     #[arg(long, env = "COLONIES_DB_NAME", default_value = "postgres")]
-    dbname: String,
+    pub dbname: String,
     /// Database user
     #[arg(long, env = "COLONIES_DB_USER", default_value = "postgres")]
-    dbuser: String,
+    pub dbuser: String,
     /// Database password
     #[arg(long, env = "COLONIES_DB_PASSWORD", hide_env_values = true)]
-    dbpassword: Option<String>,
+    pub dbpassword: Option<String>,
     /// TLS mode of the connection
     #[arg(long, env = "COLONIES_DB_SSLMODE", default_value = "disable")]
-    dbsslmode: SslMode,
+    pub dbsslmode: SslMode,
     /// CA certificates for verify-full; defaults to the system's CAs
     #[arg(long, env = "COLONIES_DB_SSLROOTCERT", value_name = "FILE")]
-    dbsslrootcert: Option<PathBuf>,
+    pub dbsslrootcert: Option<PathBuf>,
 }
 
 /// The supported values of libpq's `sslmode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum SslMode {
+pub enum SslMode {
     Disable,
     Require,
     VerifyFull,

@@ -27,11 +27,12 @@ const TIME_FORMAT: &str = "%Y-%m-%dT%H-%M-%S%.3f";
 /// The log rotation policy: when a file is rotated and which rotated files are retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRotation {
-    bytes_max: u64,
+    /// The size at which the file is rotated.
+    pub bytes_max: u64,
     /// Rotated files older than this are removed. `None` means no age limit.
-    age_max: Option<Duration>,
+    pub age_max: Option<Duration>,
     /// The maximum number of rotated files to retain. `None` means no limit.
-    backups_max: Option<usize>,
+    pub backups_max: Option<usize>,
 }
 
 /// An error in the log rotation settings.

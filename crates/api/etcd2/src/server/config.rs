@@ -136,6 +136,9 @@ pub enum ConfigError {
     /// The name is empty.
     #[error("-name: must not be empty")]
     NoName,
+    /// The member keeps its data in memory.
+    #[error("a machine of an etcd 0.4 cluster needs a data directory")]
+    NoDataDir,
     /// The history window is out of range.
     #[error("-history-window: must be between 1 and {max} events")]
     HistoryWindow { max: u64 },
@@ -216,15 +219,54 @@ impl Config {
         let (client_url, own_peer_url) = (client.url(self.client_tls.is_tls()), peer.url(tls));
         let peers =
             self.peers.iter().map(|text| peer_url("peers", text, tls)).collect::<Result<Vec<_>, _>>()?;
-        let server_config =
-            self.server_config(&client_url, &own_peer_url, listen_client, listen_peer).check()?;
-        Ok(ValidatedMachineConfig {
-            config: self.clone(),
-            client_url,
-            peers: peers.into_iter().filter(|url| *url != own_peer_url).collect(),
-            peer_url: own_peer_url,
-            server: server_config,
-        })
+        let server = self.server_config(&client_url, &own_peer_url, listen_client, listen_peer);
+        ValidatedMachineConfig::new(&server, self.options(peers))
+    }
+
+    /// Returns the settings that [`Self::server_config`] does not cover. The pattern is exhaustive, so that a
+    /// new setting cannot be forgotten.
+    fn options(&self, peers: Vec<String>) -> MachineOptions {
+        let Self {
+            name: _,
+            data_dir: _,
+            addr: _,
+            bind_addr: _,
+            peer_addr: _,
+            peer_bind_addr: _,
+            peers: _,
+            client_tls: _,
+            peer_tls: _,
+            checkpoint_entries: _,
+            heartbeat_interval: _,
+            election_timeout: _,
+            closed: _,
+            force_new_cluster: _,
+            console: _,
+            traces: _,
+            discovery,
+            cors,
+            join_attempts,
+            join_interval,
+            cluster,
+            read_timeout,
+            forward,
+            history_events,
+            quota_bytes,
+        } = self.clone();
+        MachineOptions {
+            peers,
+            discovery,
+            join_timeout: join_interval.saturating_mul(u32::try_from(join_attempts).unwrap_or(u32::MAX)),
+            cluster,
+            api: crate::Config {
+                forward,
+                history_events,
+                quota_bytes,
+                cors_origins: cors,
+                request_timeout: read_timeout,
+                ..crate::Config::new(crate::Dialect::V04, "")
+            },
+        }
     }
 
     fn server_config(
@@ -257,7 +299,7 @@ impl Config {
         config.member.learners_max = STANDBYS_MAX;
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.join_policy = if self.closed { JoinPolicy::AddedOnly } else { JoinPolicy::Anyone };
-        config.member.initial_cluster_token = random_token();
+        config.member.initial_cluster_token.clear();
         config
     }
 }
@@ -278,15 +320,64 @@ fn check_files(prefix: &'static str, files: &TlsFiles) -> Result<(), ConfigError
     ])
 }
 
+/// The settings of a machine besides those that every server has.
+#[derive(Clone, Debug)]
+pub struct MachineOptions {
+    /// The peer URLs of machines in the cluster to join.
+    pub peers: Vec<String>,
+    /// The discovery URL, if a discovery service is used.
+    pub discovery: Option<String>,
+    /// How long to keep trying to join while no peer responds.
+    pub join_timeout: Duration,
+    /// The settings with which a new cluster is bootstrapped.
+    pub cluster: ClusterSettings,
+    /// The options of the client API. Those that follow from the server's settings are filled in at the start.
+    pub api: crate::Config,
+}
+
 /// A machine configuration that has passed validation.
 #[derive(Clone, Debug)]
 pub struct ValidatedMachineConfig {
-    pub(crate) config: Config,
+    pub(crate) name: String,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) config: MachineOptions,
     pub(crate) client_url: String,
     pub(crate) peer_url: String,
     /// The URLs of the peers to join through, excluding this machine's own.
     pub(crate) peers: Vec<String>,
     pub(crate) server: validation::ValidatedConfig,
+}
+
+impl ValidatedMachineConfig {
+    /// Validates a machine's settings. An empty cluster token is replaced by a random one.
+    pub(crate) fn new(server: &ServerConfig, options: MachineOptions) -> Result<Self, ConfigError> {
+        let mut server = server.clone();
+        if server.member.initial_cluster_token.is_empty() {
+            server.member.initial_cluster_token = random_token();
+        }
+        let validated = server.check()?;
+        // Validation has shown that these lists are not empty.
+        let client_url =
+            server.advertise_client_urls.as_ref().unwrap_or(&server.listen_client_urls)[0].clone();
+        let peer_url = server.effective_peer_urls()[0].clone();
+        Ok(Self {
+            name: server.member.name,
+            data_dir: server.member.data_dir.ok_or(ConfigError::NoDataDir)?,
+            peers: options.peers.iter().filter(|url| **url != peer_url).cloned().collect(),
+            config: options,
+            client_url,
+            peer_url,
+            server: validated,
+        })
+    }
+
+    /// Takes the configuration apart, for translating it into another form.
+    #[must_use]
+    pub fn into_parts(self) -> (ServerConfig, MachineOptions) {
+        let mut server = self.server.config;
+        server.member.initial_cluster_token.clear();
+        (server, self.config)
+    }
 }
 
 #[cfg(test)]
@@ -304,7 +395,7 @@ mod tests {
         let validated = Config::new("m").check().expect("the defaults are valid");
         assert_eq!(validated.client_url, "http://127.0.0.1:4001");
         assert_eq!(validated.peer_url, "http://127.0.0.1:7001");
-        assert_eq!(validated.config.data_dir, PathBuf::from("m.etcd"));
+        assert_eq!(validated.data_dir, PathBuf::from("m.etcd"));
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! The v2 API on a member whose main protocol is etcd v3.
+//! The v2 API on a member that is not a machine of an etcd 0.4 cluster.
 
 use std::sync::Arc;
 
 use quorate_member::MemberHandle;
 use quorate_net::listener::Api;
-use quorate_server::ports::ApiPort;
+use quorate_server::ports::{ApiPort, PortServices};
 use quorate_server::validation::ValidatedConfig;
 
 use crate::{Config, Dialect, Etcd2Api};
@@ -30,16 +30,30 @@ pub fn v2_api(
     history_events: Option<u64>,
     quota_bytes: u64,
 ) -> Arc<dyn Api> {
+    let config = Config { history_events, quota_bytes, ..Config::new(Dialect::V2, "") };
+    api(handle, validated, config)
+}
+
+/// Returns ports that serve the API with these options. Those that follow from the server's settings, such as
+/// the name, are filled in at the start.
+#[must_use]
+pub fn api_port(urls: Vec<String>, config: Config) -> ApiPort {
+    ApiPort::with_services("etcd2.listen", urls, move |handle, validated| PortServices {
+        api: api(handle, validated, config.clone()),
+        protocol: None,
+    })
+}
+
+fn api(handle: &MemberHandle, validated: &ValidatedConfig, config: Config) -> Arc<dyn Api> {
     let member = &validated.config.member;
     let config = Config {
+        name: member.name.clone(),
         initial_cluster_token: member.initial_cluster_token.clone(),
         request_bytes_max: member.request_bytes_max,
-        history_events,
-        quota_bytes,
         client_cert_auth: validated.config.client_tls.client_cert_auth,
-        initial_index: V2_INITIAL_INDEX,
+        initial_index: if config.dialect == Dialect::V2 { V2_INITIAL_INDEX } else { 0 },
         bodies: validated.bodies.clone(),
-        ..Config::new(Dialect::V2, member.name.clone())
+        ..config
     };
     Arc::new(Etcd2Api::new(handle.clone(), config))
 }

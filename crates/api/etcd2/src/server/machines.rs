@@ -93,8 +93,11 @@ impl MachineTask {
 
     /// Publishes this machine's name and client URL if the member list has different ones.
     async fn publish(&self) {
-        let ValidatedMachineConfig { config, client_url, .. } = &self.machine.validated;
-        let (name, client_urls) = (&config.name, vec![client_url.clone()]);
+        let ValidatedMachineConfig { name, client_url, server, .. } = &self.machine.validated;
+        // These are the URLs that the server itself publishes once it is ready.
+        let advertised =
+            server.advertise_client.as_ref().map(|urls| urls.iter().map(ToString::to_string).collect());
+        let client_urls: Vec<String> = advertised.unwrap_or_else(|| vec![client_url.clone()]);
         loop {
             let is_current = self.handle.read_index().await.is_ok();
             match self.own_member() {
@@ -115,7 +118,7 @@ impl MachineTask {
     /// Announces this machine's peer URL if the member list has a different one. The other machines still
     /// dial the old URL, so no Raft traffic arrives here and the announcement is sent over HTTP.
     async fn announce_peer_url(&self) {
-        let ValidatedMachineConfig { config, client_url, peer_url, .. } = &self.machine.validated;
+        let ValidatedMachineConfig { name, client_url, peer_url, .. } = &self.machine.validated;
         let own_urls = [peer_url.clone()];
         let is_published = || self.own_member().is_some_and(|member| member.peer_urls == own_urls);
         if is_published() {
@@ -133,7 +136,7 @@ impl MachineTask {
                 }
             }
             for url in self.other_peer_urls() {
-                let url = format!("{}/v2/admin/machines/{}", url.trim_end_matches('/'), config.name);
+                let url = format!("{}/v2/admin/machines/{name}", url.trim_end_matches('/'));
                 let response =
                     HttpRequest::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
                 let message = match &response {
@@ -173,7 +176,7 @@ impl MachineTask {
         let registry = MachineRegistry { handle: self.handle.clone() };
         let mut visible = self.handle.visible();
         loop {
-            match registry.is_listed(&self.machine.validated.config.name).await {
+            match registry.is_listed(&self.machine.validated.name).await {
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "cannot read the list of machines yet"),
@@ -190,7 +193,7 @@ impl MachineTask {
         loop {
             let members = self.handle.members();
             if written.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &members)) {
-                let (peers, dir) = (self.peers_among(&members), &self.machine.validated.config.data_dir);
+                let (peers, dir) = (self.peers_among(&members), &self.machine.validated.data_dir);
                 let is_written =
                     matches!(ProtocolMarker::read(dir), Ok(Some(marker)) if marker.peers == peers);
                 if !is_written

@@ -11,7 +11,7 @@ mod ports;
 mod start;
 
 pub use addresses::AddressError;
-pub use config::{Config, ConfigError, TlsFiles};
+pub use config::{Config, ConfigError, MachineOptions, TlsFiles};
 pub use discovery::DiscoveryError;
-pub use extra_port::{extra_port, v2_api};
-pub use start::{StartError, start, wipe};
+pub use extra_port::{api_port, extra_port, v2_api};
+pub use start::{StartError, start, start_machine, wipe};

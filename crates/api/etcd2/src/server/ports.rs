@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use quorate_member::{HttpConnection, MemberHandle, PeerHttp, RunningMember};
 use quorate_net::listener::{ApiSet, HandoffServer};
+use quorate_replica::joining::JoinPolicy;
 use quorate_server::background::BackgroundThread;
 use quorate_server::server::{ApiBinder, SharedApis, StartError};
 
 use super::config::ValidatedMachineConfig;
 use super::machines::{self, MachineContext};
 use crate as etcd2;
-use crate::{Dialect, Etcd2Api, peer};
+use crate::{Etcd2Api, peer};
 
 /// The interval for polling whether the machine is listed or its member has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -64,26 +65,20 @@ impl MachinePorts {
     }
 
     fn peer_api(&self, handle: MemberHandle) -> peer::PeerApi {
-        let ValidatedMachineConfig { config, client_url, .. } = &self.machine.validated;
+        let ValidatedMachineConfig { name, config, client_url, server, .. } = &self.machine.validated;
         let (name, client_url, bootstrap_settings) =
-            (config.name.clone(), client_url.clone(), config.cluster.clamped());
-        peer::PeerApi::new(
-            handle,
-            peer::Config { name, client_url, bootstrap_settings, closed: config.closed },
-        )
+            (name.clone(), client_url.clone(), config.cluster.clamped());
+        let closed = server.config.member.join_policy < JoinPolicy::Anyone;
+        peer::PeerApi::new(handle, peer::Config { name, client_url, bootstrap_settings, closed })
     }
 
     fn client_api(&self, handle: MemberHandle) -> Etcd2Api {
-        let ValidatedMachineConfig { config, server, .. } = &self.machine.validated;
+        let ValidatedMachineConfig { name, config, server, .. } = &self.machine.validated;
         let config = etcd2::Config {
-            forward: config.forward,
-            history_events: config.history_events,
-            quota_bytes: config.quota_bytes,
-            cors_origins: config.cors.clone(),
+            name: name.clone(),
             request_bytes_max: server.config.member.request_bytes_max,
-            request_timeout: config.read_timeout,
             bodies: server.bodies.clone(),
-            ..etcd2::Config::new(Dialect::V04, config.name.clone())
+            ..config.api.clone()
         };
         Etcd2Api::new(handle, config)
     }

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use quorate_member::{JoinConfig, ListenAddress};
 use quorate_net::listener::ListenError;
+use quorate_server::config::ServerConfig;
 use quorate_server::data_dir::{DataDirError, reject_etcd_data};
 use quorate_server::marker::{self, ETCD2_PROTOCOL, MarkerError, ProtocolMarker};
 use quorate_server::ports::listen_config;
@@ -13,7 +14,7 @@ use quorate_server::server::{self, Server, ServerParts, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
 
-use super::config::{Config, ConfigError, ValidatedMachineConfig};
+use super::config::{Config, ConfigError, MachineOptions, ValidatedMachineConfig};
 use super::discovery::{DiscoveryAction, DiscoveryClient, DiscoveryError};
 use super::machines::MachineContext;
 use super::ports::MachinePorts;
@@ -80,13 +81,25 @@ impl From<server::StartError> for StartError {
 ///   peers or the discovery URL and retry.
 /// - Any other error: fix the setting, directory or port named in the message and call it again.
 pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> {
-    let validated = config.check()?;
+    start_validated(config.check()?, shared)
+}
+
+/// Like [`start`], with the settings that every server has given separately.
+pub fn start_machine(
+    server: &ServerConfig,
+    options: MachineOptions,
+    shared: SharedApis,
+) -> Result<Server, StartError> {
+    start_validated(ValidatedMachineConfig::new(server, options)?, shared)
+}
+
+fn start_validated(validated: ValidatedMachineConfig, shared: SharedApis) -> Result<Server, StartError> {
     let tls_error = |url: &str, source| StartError::Tls { url: url.to_owned(), source };
     let client_tls =
         tls::client_acceptor(&validated.server).map_err(|source| tls_error(&validated.client_url, source))?;
     let peer_tls =
         tls::peer_tls(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
-    let stored_peers = claim_data_dir(&config.data_dir)?;
+    let stored_peers = claim_data_dir(&validated.data_dir)?;
     check_ports_free(&validated)?;
     let connector = peer_tls.connector.clone();
     let mut member = validated.server.member_config(peer_tls);
@@ -95,12 +108,11 @@ pub fn start(config: &Config, shared: SharedApis) -> Result<Server, StartError> 
     if !is_new {
         peers.extend(stored_peers);
     }
-    if !peers.is_empty() && !config.force_new_cluster {
-        let attempts = u32::try_from(config.join_attempts).unwrap_or(u32::MAX);
+    if !peers.is_empty() && !member.force_new_cluster {
         member.join = Some(JoinConfig {
             // Join as a standby. The leader decides whether the active size allows another voter.
             auto_promote: false,
-            timeout: config.join_interval.saturating_mul(attempts),
+            timeout: validated.config.join_timeout,
             rejoin_if_removed: true,
             ..JoinConfig::new(peers.iter().cloned())
         });
@@ -200,7 +212,7 @@ fn discover(
 ) -> Result<(Vec<String>, Option<DiscoveryClient>), StartError> {
     let configured = validated.peers.clone();
     let Some(url) = &validated.config.discovery else { return Ok((configured, None)) };
-    let discovery = match DiscoveryClient::new(url, &validated.config.name, &validated.peer_url) {
+    let discovery = match DiscoveryClient::new(url, &validated.name, &validated.peer_url) {
         Ok(discovery) => discovery,
         Err(error) if configured.is_empty() && is_new => return Err(error.into()),
         Err(error) => {

@@ -60,7 +60,9 @@ impl Algorithm {
         Self::ALL.iter().find(|(candidate, _)| *candidate == name).map(|(_, algorithm)| *algorithm)
     }
 
-    fn name(self) -> &'static str {
+    /// Returns the name that [`Self::from_name`] accepts.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         Self::ALL.iter().find(|(_, algorithm)| *algorithm == self).map_or("", |(name, _)| name)
     }
 

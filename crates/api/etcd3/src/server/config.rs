@@ -96,6 +96,23 @@ pub fn with_default_options(base: ServerConfig) -> Config {
     }
 }
 
+/// The settings that a [`Config`] holds.
+pub struct ConfigParts {
+    pub base: ServerConfig,
+    pub etcd3: crate::Config,
+    pub enable_v2: bool,
+    pub v2_history_events: Option<u64>,
+    pub clients: ClientLimits,
+    pub balsa_prefix: Option<String>,
+}
+
+/// Takes a configuration apart, for translating it into another form.
+#[must_use]
+pub fn into_parts(config: Config) -> ConfigParts {
+    let Config { base, etcd3, enable_v2, v2_history_events, clients, balsa_prefix } = config;
+    ConfigParts { base, etcd3, enable_v2, v2_history_events, clients, balsa_prefix }
+}
+
 impl Config {
     /// Returns a configuration with etcd's defaults: client port 2379 and peer port 2380 on localhost, a
     /// single-member cluster, and the data directory `<name>.etcd`.

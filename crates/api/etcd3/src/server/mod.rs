@@ -13,7 +13,7 @@ use quorate_server::validation::{ConfigError, first_error};
 use self::ports::etcd_ports;
 use crate::migrate::take_over;
 
-pub use self::config::{ClientLimits, Config, with_default_options};
+pub use self::config::{ClientLimits, Config, ConfigParts, into_parts, with_default_options};
 pub use self::ports::{ClientPortApis, MakeBalsaApi, MakeV2Api, default_apis};
 pub use self::validation::ValidatedConfig;
 
@@ -42,7 +42,6 @@ pub fn start(
     take_over(&validated).map_err(|error| StartError::Etcd(error.into()))?;
     let exporter = TraceExporter::from_config(&validated.server)?;
     let traces = exporter.as_ref().map(TraceExporter::traces);
-    let (listen, api_binder) =
-        etcd_ports(&validated, client_tls.as_ref(), traces, client_port_apis).map_err(ConfigError::from)?;
+    let (listen, api_binder) = etcd_ports(&validated, client_tls.as_ref(), traces, client_port_apis);
     Server::compose(ServerParts { validated: validated.server, member, listen, api_binder, exporter, shared })
 }

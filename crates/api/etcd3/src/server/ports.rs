@@ -6,10 +6,10 @@ use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
 use quorate_net::traces::Tracer;
-use quorate_server::ports::{AdditionalPorts, listen_config, ports};
+use quorate_server::ports::{listen_config, ports};
 use quorate_server::server::ApiBinder;
 use quorate_server::validation;
-use quorate_tls::{TlsAcceptor, TlsError};
+use quorate_tls::TlsAcceptor;
 
 use super::config::with_default_options;
 use super::validation::ValidatedConfig;
@@ -41,7 +41,7 @@ pub(super) fn etcd_ports(
     tls: Option<&Arc<TlsAcceptor>>,
     traces: Option<Tracer>,
     client_port_apis: ClientPortApis,
-) -> Result<(ListenConfig, Box<dyn ApiBinder>), TlsError> {
+) -> (ListenConfig, Box<dyn ApiBinder>) {
     // The APIs of the ordinary client ports, and those of the metrics and health ports.
     let (clients, monitoring) = (ApiSet::default(), ApiSet::default());
     let mut config = listen_config(&validated.server, tls, &clients);
@@ -55,17 +55,15 @@ pub(super) fn etcd_ports(
     }
     config.ports.extend(http.into_iter().chain(metrics));
     config.ports.iter_mut().for_each(|port| port.web = Some(validated.config.clients.web.clone()));
-    let additional = AdditionalPorts::add(&validated.server, tls, &mut config)?;
     let validated = validated.clone();
     let api_binder = move |member: &RunningMember| {
         let handle = &member.handle();
         let (apis, monitoring_api) = etcd_apis(handle, &validated, traces.as_ref(), client_port_apis);
         clients.replace(apis);
         monitoring.replace(vec![monitoring_api]);
-        additional.serve(handle);
         Ok(())
     };
-    Ok((config, Box::new(api_binder)))
+    (config, Box::new(api_binder))
 }
 
 /// The memory budget for responses, as a multiple of the largest request. Any value that was written must be

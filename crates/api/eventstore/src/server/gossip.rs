@@ -14,7 +14,7 @@ use quorate_server::tls;
 use quorate_server::validation::ValidatedConfig;
 use quorate_tls::{TlsConnector, TlsError};
 
-use super::{Settings, bootstrap_vote};
+use super::bootstrap_vote;
 use crate::bootstrap::{BootstrapApi, BootstrapState, BootstrapStep, DiscoveryError, PATH};
 
 /// The timeout for one gossip request to another node.
@@ -30,6 +30,18 @@ pub enum GossipSeeds {
     /// A DNS name that resolves to the addresses of all nodes, and their common HTTP port. A name that begins
     /// with an underscore is looked up as SRV records, which supply the ports.
     Domain { name: String, port: u16 },
+}
+
+/// How a node without data finds its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GossipOptions {
+    pub seeds: GossipSeeds,
+    /// The number of nodes in a new cluster. A majority of them is required to bootstrap it.
+    pub cluster_size: usize,
+    /// The interval at which the other nodes are polled until a cluster exists.
+    pub interval: Duration,
+    /// Whether the node joins as a read-only replica, which never votes or leads.
+    pub read_only: bool,
 }
 
 /// An address at which a node may be listening.
@@ -117,18 +129,19 @@ async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<Bootstra
 /// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
 /// client ports. The ports are released before it returns.
 pub(crate) async fn discover_cluster(
-    settings: &Settings,
-    seeds: &GossipSeeds,
+    options: &GossipOptions,
     validated: &ValidatedConfig,
 ) -> Result<DiscoveredCluster, GossipError> {
-    let (own_url, size, dir) = (settings.peer_url(), settings.cluster_size, settings.data_dir.as_deref());
+    let (seeds, size) = (&options.seeds, options.cluster_size);
+    let own_url = validated.config.effective_peer_urls()[0].clone();
+    let dir = validated.config.member.data_dir.as_deref();
     let restored = dir.map(quorate_member::read_restored_data).transpose()?.flatten();
     let mut status = BootstrapState {
         restored: restored.map(|restored| restored.digest_hex()),
         own: own_url.clone(),
         peers: BTreeSet::from([own_url]),
         vote: bootstrap_vote::read(dir)?,
-        is_read_only: settings.read_only,
+        is_read_only: options.read_only,
         ..BootstrapState::default()
     };
     let status_api = BootstrapApi::default();
@@ -174,7 +187,7 @@ pub(crate) async fn discover_cluster(
                 "waiting for a running cluster, or for a majority of the nodes to bootstrap one"
             );
         }
-        tokio::time::sleep(settings.gossip_interval).await;
+        tokio::time::sleep(options.interval).await;
     };
     // Stopping joins the listener's threads, so it must not run on the async runtime.
     let _ = tokio::task::spawn_blocking(move || serving.stop()).await;

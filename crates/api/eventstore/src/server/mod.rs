@@ -18,7 +18,7 @@ use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ApiSet, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
-use quorate_server::ports::{ApiPort, listen_config};
+use quorate_server::ports::{ApiPort, PortServices, listen_config};
 use quorate_server::server::{self, ApiBinder, Server, ServerParts, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use crate::{EventStore, InitialAccounts, NodeAddress, ProjectionsConfig};
 
-pub use gossip::{GossipError, GossipSeeds};
+pub use gossip::{GossipError, GossipOptions, GossipSeeds};
 
 /// The maximum number of learners in a cluster. Nodes that join concurrently are all learners at first.
 const LEARNERS_MAX: usize = 16;
@@ -244,7 +244,9 @@ impl Settings {
         }
     }
 
-    fn config(&self) -> Result<ServerConfig, ConfigError> {
+    /// Returns the settings that every server has.
+    #[doc(hidden)]
+    pub fn config(&self) -> Result<ServerConfig, ConfigError> {
         if self.accounts.as_ref().is_some_and(|accounts| !accounts.are_valid()) {
             return Err(ConfigError::DefaultPasswords);
         }
@@ -298,6 +300,24 @@ impl Settings {
         self.config()?.check().map(|_| ())
     }
 
+    /// Returns the settings that [`Self::config`] does not cover.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn options(&self) -> NodeOptions {
+        let gossip = |seeds| GossipOptions {
+            seeds,
+            cluster_size: self.cluster_size,
+            interval: self.gossip_interval,
+            read_only: self.read_only,
+        };
+        NodeOptions {
+            api: self.api_config(),
+            tcp_address: self.tcp_port.map(|port| self.external.listen_address(port)),
+            gossip: self.seeds.clone().map(gossip),
+            accounts: self.accounts.clone(),
+        }
+    }
+
     fn api_config(&self) -> crate::Config {
         crate::Config {
             event_bytes_max: self.event_bytes_max,
@@ -321,40 +341,67 @@ impl Settings {
 /// Returns a [`StartError`] if the settings are invalid, discovery or the join fails, the data directory
 /// cannot be used, or a port cannot be bound. Fix the cause named in the message and call it again.
 pub async fn start(settings: &Settings, shared: SharedApis) -> Result<Server, StartError> {
-    let server = start_member(settings, shared).await?;
-    bootstrap_vote::store(settings.data_dir.as_deref(), None)?;
-    if let Some(accounts) = settings.accounts.clone() {
+    start_node(settings.config().map_err(server::StartError::from)?, &settings.options(), shared).await
+}
+
+/// The settings of a node besides those that every server has.
+#[derive(Clone, Debug)]
+pub struct NodeOptions {
+    /// The options of the API. Those that follow from the server's settings are filled in at the start.
+    pub api: crate::Config,
+    /// The `IP:PORT` to listen on for the legacy TCP protocol.
+    pub tcp_address: Option<String>,
+    /// How a node without data finds its cluster. With `None`, the server's settings determine that.
+    pub gossip: Option<GossipOptions>,
+    /// The accounts that a new cluster starts with.
+    pub accounts: Option<InitialAccounts>,
+}
+
+/// Like [`start`], with the settings that every server has given separately.
+pub async fn start_node(
+    config: ServerConfig,
+    options: &NodeOptions,
+    shared: SharedApis,
+) -> Result<Server, StartError> {
+    let data_dir = config.member.data_dir.clone();
+    let server = start_member(config, options, shared).await?;
+    bootstrap_vote::store(data_dir.as_deref(), None)?;
+    if let Some(accounts) = options.accounts.clone() {
         tokio::spawn(crate::bootstrap_accounts(server.handle(), accounts));
     }
     Ok(server)
 }
 
-async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server, StartError> {
-    let config = settings.config().map_err(server::StartError::from)?;
+async fn start_member(
+    config: ServerConfig,
+    options: &NodeOptions,
+    shared: SharedApis,
+) -> Result<Server, StartError> {
     let validated = config.check().map_err(server::StartError::from)?;
-    let Some(seeds) = settings.seeds.as_ref().filter(|_| !config.has_data() && !settings.force_new_cluster)
+    let Some(gossip) =
+        options.gossip.as_ref().filter(|_| !config.has_data() && !config.member.force_new_cluster)
     else {
         // An interrupted bootstrap resumes with the same initial members.
-        let config = match bootstrap_vote::read(settings.data_dir.as_deref())? {
+        let config = match bootstrap_vote::read(config.member.data_dir.as_deref())? {
             Some(vote) if config.has_data() => {
                 ServerConfig { initial_peer_urls: vote.initial_members.into_iter().collect(), ..config }
             }
             _ => config,
         };
-        return settings.start_server(config, shared).await;
+        return options.start_server(config, shared).await;
     };
-    let discovered = gossip::discover_cluster(settings, seeds, &validated).await?;
+    let discovered = gossip::discover_cluster(gossip, &validated).await?;
     let members = match discovered {
         gossip::DiscoveredCluster::New(peers) => {
             tracing::info!(?peers, "discovered the initial nodes of the cluster");
             let config = ServerConfig { initial_peer_urls: peers.into_iter().collect(), ..config };
-            return settings.start_server(config, shared).await;
+            return options.start_server(config, shared).await;
         }
         gossip::DiscoveredCluster::Running(members) => members,
     };
     tracing::info!(?members, "discovered a running cluster");
-    bootstrap_vote::store(settings.data_dir.as_deref(), None)?;
-    let mut joining = std::pin::pin!(join_running_cluster(settings, config, &members, shared));
+    bootstrap_vote::store(config.member.data_dir.as_deref(), None)?;
+    let mut joining = std::pin::pin!(join_running_cluster(options, config, &members, shared));
     if let Ok(joined) = tokio::time::timeout(JOIN_TIMEOUT / 6, &mut joining).await {
         return joined;
     }
@@ -367,18 +414,19 @@ async fn start_member(settings: &Settings, shared: SharedApis) -> Result<Server,
 
 /// Starts the node as a member of a running cluster.
 async fn join_running_cluster(
-    settings: &Settings,
+    options: &NodeOptions,
     mut config: ServerConfig,
     members: &BTreeSet<String>,
     shared: SharedApis,
 ) -> Result<Server, StartError> {
-    let own_url = settings.peer_url();
+    let own_url = config.effective_peer_urls()[0].clone();
+    let read_only = options.gossip.as_ref().is_some_and(|gossip| gossip.read_only);
     // An initial member that starts late is already in the member list.
-    if members.contains(&own_url) && !settings.read_only {
+    if members.contains(&own_url) && !read_only {
         let mut as_initial_member =
             ServerConfig { initial_peer_urls: members.iter().cloned().collect(), ..config.clone() };
         as_initial_member.member.initial_state = InitialState::Existing;
-        match settings.start_server(as_initial_member, shared).await {
+        match options.start_server(as_initial_member, shared).await {
             Err(StartError::Server(server::StartError::Member(
                 quorate_member::StartError::Wiped { .. } | quorate_member::StartError::NotAdded { .. },
             ))) => {}
@@ -386,15 +434,14 @@ async fn join_running_cluster(
         }
     }
     let join = JoinConfig::new(members.iter().filter(|url| **url != own_url).cloned());
-    let join = JoinConfig { auto_promote: !settings.read_only, timeout: JOIN_TIMEOUT, ..join };
+    let join = JoinConfig { auto_promote: !read_only, timeout: JOIN_TIMEOUT, ..join };
     config.member.join = Some(join);
-    settings.start_server(config, shared).await
+    options.start_server(config, shared).await
 }
 
-impl Settings {
+impl NodeOptions {
     async fn start_server(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
-        let (api_config, tcp) =
-            (self.api_config(), self.tcp_port.map(|port| self.external.listen_address(port)));
+        let (api_config, tcp) = (self.api.clone(), self.tcp_address.clone());
         let starting =
             tokio::task::spawn_blocking(move || start_server_blocking(&config, api_config, tcp, shared));
         Ok(starting.await.map_err(|_| StartError::Thread)??)
@@ -492,6 +539,18 @@ pub fn port(
         EventStore::new(handle.clone(), config)
     })
     .host_names(host_names)
+}
+
+/// Returns ports that serve the Event Store API at `urls`, and the legacy TCP protocol at `tcp_url`. The members
+/// must advertise their URLs with [`quorate_server::advertised::api_attribute`].
+#[must_use]
+pub fn api_port(urls: Vec<String>, tcp_url: Option<String>, config: crate::Config) -> ApiPort {
+    ApiPort::with_services("eventstore.listen", urls, move |handle, validated| {
+        let config = crate::Config { bodies: validated.bodies.clone(), ..config.clone() };
+        let api = Arc::new(EventStore::new(handle.clone(), config));
+        PortServices { protocol: Some(api.tcp()), api }
+    })
+    .protocol_url(tcp_url)
 }
 
 #[cfg(test)]
