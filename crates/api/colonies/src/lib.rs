@@ -98,7 +98,7 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            request_bytes_max: 1536 * 1024,
+            request_bytes_max: 16 << 20,
             response_bytes_max: 256 << 20,
             timezone: String::new(),
             servers: Vec::new(),

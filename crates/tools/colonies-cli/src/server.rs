@@ -45,7 +45,7 @@ pub enum ServerCommand {
 
 #[derive(Clone, Debug, Args)]
 pub struct StartArgs {
-    /// API port, the only port that clients need to reach (default 50080).
+    /// API port, the only port that clients need to reach. The default is COLONIES_SERVER_PORT, or 50080.
     #[arg(long)]
     port: Option<u16>,
     /// Only shown by 'cluster info'. Nothing listens on this port: servers communicate through
@@ -78,7 +78,8 @@ pub struct StartArgs {
     /// Discard this server's data if it is corrupt, and start without it.
     #[arg(long = "discard-data")]
     discard_data: bool,
-    /// Data directory; each server uses its own subdirectory.
+    /// Data directory, which is the database and must be durable; each server uses its own subdirectory. The
+    /// default is /var/lib/colonies for root, and ~/.local/share/colonies for other users.
     #[arg(long)]
     etcddatadir: Option<PathBuf>,
     /// TLS certificate for the API port.
@@ -166,6 +167,7 @@ impl StartArgs {
         start.settings.traces =
             quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         start.notes.iter().for_each(|note| info!("{note}"));
+        start.warnings.iter().for_each(|warning| warn!("{warning}"));
         process::raise_open_file_limit();
         memory::start_trimming();
         process::runtime()?.block_on(serve(&start.settings, target))

@@ -1,6 +1,10 @@
 //! Builds the settings of a Colonies server from the flags of `colonies server start` and the environment.
 
-use std::path::{Path, PathBuf};
+mod data_dir;
+mod unused;
+
+use std::net::IpAddr;
+use std::path::PathBuf;
 
 use quorate_member::InitialState;
 use quorate_tls::TlsSettings;
@@ -40,18 +44,19 @@ pub enum HistoryStore {
     Postgres,
 }
 
-const DATA_DIR_DEFAULT: &str = "/tmp/colonies/prod/etcd";
 const PORT_DEFAULT: u16 = 50080;
 const BACKLOG_DEFAULT: u32 = 5_000_000;
 /// The allowed range of the request size limit. A process's complete state must fit in one record, including
 /// the input that other processes pass to it.
 const REQUEST_BYTES: std::ops::RangeInclusive<usize> = 64 << 10..=32 << 20;
 
-/// The settings to start with, and notes to log at startup.
+/// The settings to start with, and the messages to log at startup.
 #[derive(Clone, Debug)]
 pub struct ColoniesStartup {
     pub settings: Settings,
     pub notes: Vec<String>,
+    /// Settings that put data at risk, or that do not have the effect which the operator may expect.
+    pub warnings: Vec<String>,
 }
 
 /// Reads the flags and variables. On failure, returns a message that describes the first error.
@@ -60,18 +65,10 @@ pub fn read(
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<ColoniesStartup, String> {
     let lookup = |name: &str| variable(name).filter(|text| !text.is_empty());
-    let mut notes = Vec::new();
-    let data_dir = flags.data_dir.clone().unwrap_or_else(|| {
-        notes.push(format!("--etcddatadir is not set; storing data in {DATA_DIR_DEFAULT}"));
-        DATA_DIR_DEFAULT.into()
-    });
-    let mut settings = Settings::new(&flags.name, Path::new(&data_dir).join(format!("{}.etcd", flags.name)));
-    let port = match flags.port {
-        Some(port) => Some(port),
-        None => number(&lookup, "COLONIES_SERVER_HTTP_PORT")?,
-    };
-    settings.api_host = "0.0.0.0".to_owned();
-    settings.api_port = port.unwrap_or(PORT_DEFAULT);
+    let mut warnings = Vec::new();
+    let mut settings = Settings::new(&flags.name, read_data_dir(flags, &lookup, &mut warnings)?);
+    settings.api_host = read_api_host(&lookup, &mut warnings);
+    settings.api_port = read_api_port(flags, &lookup)?;
     settings.host.clone_from(&flags.host);
     settings.client_port = flags.client_port;
     settings.peer_port = flags.peer_port;
@@ -91,7 +88,7 @@ pub fn read(
     settings.initial_state = if flags.joins { InitialState::Existing } else { InitialState::New };
     settings.force_new_cluster = flags.force_new_cluster;
     settings.discard_data = flags.discard_data;
-    settings.tls = tls(flags, &lookup)?;
+    settings.tls = tls(flags, &lookup, &mut warnings)?;
     settings.etcd_tls = etcd_tls(flags)?;
     settings.nonces = match lookup("COLONIES_NONCES").as_deref() {
         None | Some("optional") => NoncePolicy::Optional,
@@ -102,35 +99,84 @@ pub fn read(
     settings.console = flags.console.clone().unwrap_or_default();
     settings.timezone = lookup("TZ").unwrap_or_default();
     settings.policy = read_policy(flags, &lookup)?;
-    if let Some(bytes) = number(&lookup, "COLONIES_REQUEST_BYTES")? {
-        if !REQUEST_BYTES.contains(&bytes) {
-            return Err(format!(
-                "COLONIES_REQUEST_BYTES: must be between {} and {}",
-                REQUEST_BYTES.start(),
-                REQUEST_BYTES.end()
-            ));
-        }
-        settings.request_bytes_max = bytes;
-    }
-    read_response_budget(&lookup, &mut settings)?;
-    if lookup("COLONIES_DB_HOST").is_some() && flags.store != Some(HistoryStore::Postgres) {
-        notes.push(
-            "COLONIES_DB_...: ignored without --store postgres, because no database is needed".to_owned(),
-        );
-    }
-    Ok(ColoniesStartup { settings, notes })
+    settings.policy.retention_secs = read_retention_secs(&lookup, &mut warnings)?;
+    read_size_limits(&lookup, &mut settings)?;
+    let mut startup = ColoniesStartup { settings, notes: Vec::new(), warnings };
+    unused::report(flags, &lookup, &mut startup);
+    Ok(startup)
 }
 
-fn read_response_budget(lookup: EnvLookup<'_>, settings: &mut Settings) -> Result<(), String> {
-    let Some(bytes) = number::<usize>(lookup, "COLONIES_RESPONSE_BYTES")? else { return Ok(()) };
-    // The response to the largest request must fit.
+/// Returns this server's own subdirectory of `--etcddatadir`.
+fn read_data_dir(
+    flags: &ServerStartFlags,
+    lookup: EnvLookup<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<PathBuf, String> {
+    let dir = flags.data_dir.clone().unwrap_or_else(|| {
+        let dir = data_dir::default_dir(lookup);
+        warnings.push(format!("--etcddatadir is not set; storing all data in {}", dir.display()));
+        dir
+    });
+    data_dir::check_chart_hook(&dir, lookup)?;
+    warnings.extend(data_dir::temporary_location_warning(&dir, lookup));
+    Ok(dir.join(format!("{}.etcd", flags.name)))
+}
+
+fn read_api_host(lookup: EnvLookup<'_>, warnings: &mut Vec<String>) -> String {
+    match lookup("COLONIES_SERVER_HTTP_HOST").map(|host| host.parse::<IpAddr>().map_err(|_| host)) {
+        Some(Ok(IpAddr::V4(address))) => return address.to_string(),
+        Some(Ok(IpAddr::V6(address))) => return format!("[{address}]"),
+        // Clients that share the environment use the name to find the server, so it may not be a local one.
+        Some(Err(name)) => warnings.push(format!(
+            "COLONIES_SERVER_HTTP_HOST: {name:?} is not an IP address; the API listens on all addresses"
+        )),
+        None => {}
+    }
+    "0.0.0.0".to_owned()
+}
+
+fn read_api_port(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<u16, String> {
+    let name = ["COLONIES_SERVER_HTTP_PORT", "COLONIES_SERVER_PORT"].into_iter().find(|name| lookup(name).is_some());
+    match (flags.port, name) {
+        (Some(port), _) => Ok(port),
+        (None, Some(name)) => Ok(number(lookup, name)?.unwrap_or(PORT_DEFAULT)),
+        (None, None) => Ok(PORT_DEFAULT),
+    }
+}
+
+/// As in Colonies, only the exact value `true` enables the removal of data.
+fn read_retention_secs(lookup: EnvLookup<'_>, warnings: &mut Vec<String>) -> Result<u32, String> {
+    let problem = match lookup("COLONIES_RETENTION").as_deref() {
+        None | Some("false") => return Ok(0),
+        Some("true") => match number::<u64>(lookup, "COLONIES_RETENTION_POLICY")? {
+            Some(secs @ 1..) => return Ok(u32::try_from(secs).unwrap_or(u32::MAX)),
+            _ => "COLONIES_RETENTION_POLICY is not a positive number of seconds".to_owned(),
+        },
+        Some(other) => format!("COLONIES_RETENTION: {other:?} is neither true nor false"),
+    };
+    warnings.push(format!("{problem}; nothing is removed because of its age"));
+    Ok(0)
+}
+
+/// Reads the limits on requests and responses. The response to the largest request must fit.
+fn read_size_limits(lookup: EnvLookup<'_>, settings: &mut Settings) -> Result<(), String> {
+    settings.response_bytes_max =
+        number(lookup, "COLONIES_RESPONSE_BYTES")?.unwrap_or(settings.response_bytes_max);
+    let fitting = (settings.response_bytes_max / 8).clamp(*REQUEST_BYTES.start(), settings.request_bytes_max);
+    settings.request_bytes_max = number(lookup, "COLONIES_REQUEST_BYTES")?.unwrap_or(fitting);
+    if !REQUEST_BYTES.contains(&settings.request_bytes_max) {
+        return Err(format!(
+            "COLONIES_REQUEST_BYTES: must be between {} and {}",
+            REQUEST_BYTES.start(),
+            REQUEST_BYTES.end()
+        ));
+    }
     let bytes_min = 8 * settings.request_bytes_max;
-    if bytes < bytes_min {
+    if settings.response_bytes_max < bytes_min {
         return Err(format!(
             "COLONIES_RESPONSE_BYTES: must be at least {bytes_min}, eight times the request size limit"
         ));
     }
-    settings.response_bytes_max = bytes;
     Ok(())
 }
 
@@ -141,9 +187,7 @@ fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<Cluste
     if let Some(secs) = number(lookup, "COLONIES_STALE_EXECUTOR_DURATION")? {
         policy.stale_after_secs = secs;
     }
-    if flag(lookup, "COLONIES_RETENTION")? {
-        policy.retention_secs = number(lookup, "COLONIES_RETENTION_POLICY")?.unwrap_or(0);
-    }
+    
     if let Some(closed_max) = number(lookup, "COLONIES_RETENTION_PROCESSES")? {
         policy.closed_max = closed_max;
     }
@@ -172,10 +216,11 @@ fn number<T: std::str::FromStr>(lookup: EnvLookup<'_>, name: &str) -> Result<Opt
     lookup(name).map(parse).transpose()
 }
 
+/// Reads a boolean in any of the spellings that Go accepts.
 fn flag(lookup: EnvLookup<'_>, name: &str) -> Result<bool, String> {
     match lookup(name).as_deref() {
-        None | Some("false") => Ok(false),
-        Some("true") => Ok(true),
+        None | Some("false" | "False" | "FALSE" | "f" | "F" | "0") => Ok(false),
+        Some("true" | "True" | "TRUE" | "t" | "T" | "1") => Ok(true),
         Some(other) => Err(format!("{name}: {other:?} is neither true nor false")),
     }
 }
@@ -197,19 +242,41 @@ pub fn parse_server(text: &str) -> Result<ServerPorts, String> {
     Ok(ServerPorts { name: name.to_owned(), host: host.to_owned(), api, peer, relay })
 }
 
-fn tls(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<TlsSettings, String> {
-    let insecure = match lookup("COLONIES_TLS") {
-        Some(_) => !flag(lookup, "COLONIES_TLS")?,
-        None => flags.insecure,
+/// Returns whether the API uses TLS. Fails if one variable asks for it and another setting turns it off.
+fn is_tls_enabled(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<bool, String> {
+    // Colonies' documentation names the other two variables, but its server reads only the first.
+    let names = ["COLONIES_TLS", "COLONIES_SERVER_HTTP_TLS", "COLONIES_SERVER_TLS"];
+    let is_enabled = match names.into_iter().find(|name| lookup(name).is_some()) {
+        Some(name @ "COLONIES_TLS") => flag(lookup, name)?,
+        Some(name) => !flags.insecure && (flags.tls_cert.is_some() || flag(lookup, name)?),
+        None => !flags.insecure,
     };
-    if insecure {
+    for name in names {
+        if flag(lookup, name)? && !is_enabled {
+            return Err(format!(
+                "{name} asks for TLS, but --insecure or another variable turns it off; remove one of them"
+            ));
+        }
+    }
+    Ok(is_enabled)
+}
+
+fn tls(
+    flags: &ServerStartFlags,
+    lookup: EnvLookup<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<TlsSettings, String> {
+    if !is_tls_enabled(flags, lookup)? {
+        if flags.tls_cert.is_some() {
+            warnings.push("--tlscert has no effect, because --insecure or COLONIES_TLS turns TLS off".to_owned());
+        }
         return Ok(TlsSettings::default());
     }
     let file = |flag: &Option<PathBuf>, names: [&str; 2]| {
         flag.clone().or_else(|| names.into_iter().find_map(lookup).map(PathBuf::from))
     };
-    let cert_file = file(&flags.tls_cert, ["COLONIES_SERVER_HTTP_TLS_CERT", "COLONIES_TLSCERT"]);
-    let key_file = file(&flags.tls_key, ["COLONIES_SERVER_HTTP_TLS_KEY", "COLONIES_TLSKEY"]);
+    let cert_file = file(&flags.tls_cert, ["COLONIES_TLSCERT", "COLONIES_SERVER_HTTP_TLS_CERT"]);
+    let key_file = file(&flags.tls_key, ["COLONIES_TLSKEY", "COLONIES_SERVER_HTTP_TLS_KEY"]);
     if cert_file.is_none() || key_file.is_none() {
         return Err("TLS needs --tlscert and --tlskey; to run without TLS, pass --insecure".to_owned());
     }
@@ -232,6 +299,8 @@ fn etcd_tls(flags: &ServerStartFlags) -> Result<TlsSettings, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     fn flags() -> ServerStartFlags {
@@ -251,7 +320,7 @@ mod tests {
 
     #[test]
     fn each_server_gets_its_own_subdirectory() {
-        let ColoniesStartup { settings, notes } = read(&flags(), &|_| None).expect("the flags are valid");
+        let ColoniesStartup { settings, notes, .. } = read(&flags(), &|_| None).expect("the flags are valid");
         assert_eq!(settings.data_dir, Path::new("/d/server1.etcd"));
         assert_eq!(notes, Vec::<String>::new());
         let second = &settings.servers[1];
@@ -278,14 +347,69 @@ mod tests {
         assert!(error_for(&|flags| flags.name = "x".to_owned(), &none).contains("--etcdname x"));
         assert!(error_for(&|flags| flags.insecure = false, &none).contains("--tlscert"));
         assert!(error_for(&|flags| flags.etcd_tls[0] = Some("c".into()), &none).contains("--etcdtlsca"));
-        let invalid_variable = |name: &str| (name == "COLONIES_RETENTION").then(|| "maybe".to_owned());
-        assert!(error_for(&|_| (), &invalid_variable).starts_with("COLONIES_RETENTION: "));
+        let invalid_variable = |name: &str| (name == "COLONIES_TLS").then(|| "maybe".to_owned());
+        assert!(error_for(&|_| (), &invalid_variable).starts_with("COLONIES_TLS: "));
+    }
+
+    /// Reads an environment that is given as `NAME=value` words, without the prefix `COLONIES_`.
+    fn read_with(flags: &ServerStartFlags, words: &str) -> Result<ColoniesStartup, String> {
+        read(flags, &|name| {
+            let name = name.strip_prefix("COLONIES_").unwrap_or(name);
+            words.split_whitespace().find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+        })
     }
 
     #[test]
-    fn database_variables_are_ignored_with_a_note() {
-        let variable = |name: &str| (name == "COLONIES_DB_HOST").then(|| "localhost".to_owned());
-        let start = read(&flags(), &variable).expect("the flags are valid");
-        assert!(start.notes[0].contains("no database is needed"));
+    fn helm_chart_starts_only_if_its_hook_is_harmless() {
+        let flags =
+            ServerStartFlags { port: None, insecure: false, data_dir: Some("/var/run/etcd".into()), ..flags() };
+        let chart = "TLS=false SERVER_PORT=80 TLSCERT=/run/secrets/tls/tls.crt TLSKEY=/run/secrets/tls/tls.key \
+                     EXCLUSIVE_ASSIGN=false RETENTION=false RETENTION_POLICY=604800 KUBERNETES_SERVICE_HOST=k";
+        assert!(read_with(&flags, chart).is_err_and(|error| error.contains("preStop")));
+        let startup = read_with(&flags, &format!("{chart} PRESTOP_KEEPS_DATA=true"));
+        let settings = startup.expect("the hook is harmless").settings;
+        assert_eq!((settings.api_port, settings.policy.retention_secs), (80, 0));
+        assert!(!settings.tls.has_certificate());
+    }
+
+    #[test]
+    fn variables_are_honoured() {
+        let words = "SERVER_PORT=1 SERVER_HTTP_PORT=2 SERVER_HTTP_HOST=127.0.0.1 ALLOW_EXECUTOR_REREGISTER=1 \
+                     RETENTION=true RETENTION_POLICY=9 RESPONSE_BYTES=8388608 SERVER_TLS=false";
+        let flags = ServerStartFlags { port: None, insecure: false, ..flags() };
+        let settings = read_with(&flags, words).expect("the variables are valid").settings;
+        assert_eq!((settings.api_host.as_str(), settings.api_port), ("127.0.0.1", 2));
+        assert_eq!((settings.policy.may_reregister, settings.policy.retention_secs), (true, 9));
+        assert_eq!(settings.request_bytes_max, 1 << 20);
+    }
+
+    #[test]
+    fn request_for_tls_is_never_dropped() {
+        for words in ["SERVER_HTTP_TLS=true", "SERVER_TLS=true", "TLS=false SERVER_HTTP_TLS=true", "TLS=true"] {
+            assert!(read_with(&flags(), words).is_err_and(|error| error.contains("TLS")), "{words}");
+        }
+    }
+
+    #[test]
+    fn variables_without_an_effect_are_reported() {
+        for word in [
+            "CRON_CHECKER_PERIOD=1",
+            "GENERATOR_CHECKER_PERIOD=1",
+            "EXCLUSIVE_ASSIGN=true",
+            "CLEANUP_INTERVAL=1",
+            "INITDB=true",
+            "DB_TYPE=postgresql",
+            "DB_MAX_OPEN_CONNS=1",
+            "SERVER_PROFILER=true",
+            "SERVER_HTTP_HOST=name",
+            "RETENTION=True",
+            "RETENTION=true",
+        ] {
+            let ColoniesStartup { notes, warnings, .. } = read_with(&flags(), word).expect(word);
+            let name = word.split('=').next().expect("the word has a name");
+            assert!(notes.iter().chain(&warnings).any(|message| message.contains(name)), "{word}");
+        }
+        let warnings = read_with(&flags(), "DB_HOST=db").expect("the variable is valid").warnings;
+        assert!(warnings.iter().any(|warning| warning.contains("quorate migrate colonies")));
     }
 }
