@@ -128,7 +128,8 @@ impl ColoniesState {
 
     pub(super) async fn colonies(&self, call: &SignedCall) -> HandlerResult {
         self.require_server_owner(call).await?;
-        let colonies = all_colonies(&self.handle.store().read());
+        let mut colonies = all_colonies(&self.handle.store().read());
+        colonies.sort_unstable_by_key(|colony| colony.number);
         Ok(ResponsePayload::json(
             &colonies.iter().map(|colony| render_colony(&colony.value)).collect::<Vec<_>>(),
         ))
@@ -173,8 +174,11 @@ impl ColoniesState {
         let colonies = all_colonies(&self.handle.store().read());
         let mut totals = Statistics { colonies: colonies.len() as u64, ..Statistics::default() };
         for colony in colonies {
+            self.wait_for_removals(colony.number, jobs::RemovedData::Processes).await?;
             self.add_colony_statistics(colony.number, &mut totals).await;
         }
+        // Unlike the count for one colony, the total of Colonies leaves these out.
+        totals.executors -= totals.unregisteredexecutors;
         Ok(ResponsePayload::json(&totals))
     }
 
@@ -182,7 +186,8 @@ impl ColoniesState {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
         let (colony, _) = self.check_member(call.signer, &name, true)?;
-        let mut statistics = Statistics::default();
+        self.wait_for_removals(colony, jobs::RemovedData::Processes).await?;
+        let mut statistics = Statistics { colonies: 1, ..Statistics::default() };
         self.add_colony_statistics(colony, &mut statistics).await;
         Ok(ResponsePayload::json(&statistics))
     }

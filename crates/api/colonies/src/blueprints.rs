@@ -22,8 +22,6 @@ use super::{ColoniesState, schema, specs};
 
 /// The interval between periodic reconciliations of one kind of blueprint.
 const RECONCILE_INTERVAL_SECS: i64 = 60;
-/// The default and maximum number of history entries in a response.
-const HISTORY_MAX: usize = 100;
 
 /// Returns the specification of a function that handles blueprints.
 fn handler_spec(
@@ -90,8 +88,9 @@ impl ColoniesState {
         let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::Exists(_) => Some(ColoniesError::new(
-                    409,
-                    format!("BlueprintDefinition '{}' already exists", definition.metadata.name),
+                    500,
+                    // The command line of Colonies looks for these words from PostgreSQL.
+                    format!("duplicate key: BlueprintDefinition '{}' already exists", definition.metadata.name),
                 )),
                 _ => None,
             })
@@ -118,7 +117,9 @@ impl ColoniesState {
         self.read_index().await?;
         let mut rendered = Vec::new();
         let number = self.check_member_or_owner(call.signer, &colony)?;
-        for definition in self.list_objects::<jobs::BlueprintDefinition>(number, b"").await? {
+        let mut definitions = self.list_objects::<jobs::BlueprintDefinition>(number, b"").await?;
+        definitions.sort_unstable_by(|left, right| left.value.name.cmp(&right.value.name));
+        for definition in definitions {
             rendered.push(self.render_definition(&colony, &definition).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -283,10 +284,10 @@ impl ColoniesState {
             colony: colony.clone(),
             blueprint: Self::blueprint_row(
                 &blueprint,
-                u64::try_from(blueprint.metadata.generation.max(1)).unwrap_or(1),
+                u64::try_from(blueprint.metadata.generation).unwrap_or(0),
             )?,
             document: to_document(&blueprint),
-            change: to_document(&history_entry(&blueprint, "create")),
+            change: Some(to_document(&history_entry(&blueprint, "create"))),
             cron: self.reconcile_cron(&colony, &blueprint, &handler)?,
             job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
@@ -308,7 +309,7 @@ impl ColoniesState {
     }
 
     pub(super) async fn update_blueprint(&self, call: &SignedCall) -> HandlerResult {
-        let (colony, number, mut blueprint, handler) = self.validated_blueprint(call, "update").await?;
+        let (colony, number, blueprint, handler) = self.validated_blueprint(call, "update").await?;
         let before = self.find_object::<jobs::Blueprint>(number, &name("name", &blueprint.metadata.name)?);
         let before = before.ok_or_else(|| {
             ColoniesError::not_found(format!(
@@ -317,16 +318,14 @@ impl ColoniesState {
             ))
         })?;
         let old = self.render_blueprint(&colony, &before).await?;
-        if blueprint.status.is_empty() {
-            blueprint.status = old.status;
-        }
+        
         let is_new_generation = old.spec != blueprint.spec || call.message.flag("forcegeneration");
         let generation = before.value.generation + u64::from(is_new_generation);
         let new = NewBlueprint {
             colony: colony.clone(),
             blueprint: Self::blueprint_row(&blueprint, generation)?,
             document: to_document(&blueprint),
-            change: to_document(&history_entry(&blueprint, "update")),
+            change: Some(to_document(&history_entry(&blueprint, "update"))),
             cron: None,
             job: self.reconcile_job(&colony, &blueprint, &handler)?,
         };
@@ -347,13 +346,15 @@ impl ColoniesState {
         let colony = call.message.name("namespace")?;
         self.read_index().await?;
         let number = self.check_member_or_owner(call.signer, &colony)?;
-        let (kind, location) = (call.message.text("kind"), call.message.text("locationname"));
+        let (kind, location) = (call.message.text("kind"), call.message.name("locationname")?.to_lowercase());
         let is_match = |blueprint: &jobs::Blueprint| {
             (kind.is_empty() || blueprint.kind.as_str() == kind)
-                && (location.is_empty() || blueprint.location.as_str() == location)
+                && (location.is_empty() || blueprint.location.to_lowercase() == location)
         };
         let mut rendered = Vec::new();
-        for blueprint in self.select_objects(ObjectQuery::all(number, b""), is_match).await? {
+        let mut blueprints = self.select_objects(ObjectQuery::all(number, b""), is_match).await?;
+        blueprints.sort_unstable_by(|left, right| left.value.name.cmp(&right.value.name));
+        for blueprint in blueprints {
             rendered.push(self.render_blueprint(&colony, &blueprint).await?);
         }
         Ok(ResponsePayload::json(&rendered))
@@ -412,7 +413,7 @@ impl ColoniesState {
         let colony = self.colony_name(stored.value.colony);
         self.check_member_or_owner(call.signer, &colony)?;
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
-        let limit = if limit == 0 { HISTORY_MAX } else { limit.min(HISTORY_MAX) };
+        let limit = if limit == 0 { usize::MAX } else { limit };
         let mut rendered = Vec::new();
         let prefix = stored.number.key();
         let newest =
@@ -457,9 +458,9 @@ impl ColoniesState {
                 colony: colony.clone(),
                 blueprint: Self::blueprint_row(&blueprint, stored.value.generation + 1)?,
                 document: to_document(&blueprint),
-                change: to_document(&history_entry(&blueprint, "update")),
-                cron: None,
-                job: None,
+                change: None,
+cron: None,
+job: None,
             };
             self.propose_object_write(call.signer, JobsAction::UpdateBlueprint(new)).await?;
         }

@@ -13,7 +13,7 @@ pub struct ClusterSettings {
     pub stale_after_secs: u32,
     /// Whether an executor may be added under the name of an existing one, replacing it.
     pub may_reregister: bool,
-    /// How long closed processes and workflows are retained. 0 means forever.
+    /// How long logs and successful processes and workflows are retained. 0 means forever.
     pub retention_secs: u32,
     /// The number of closed processes retained per colony for each final state (successful, failed,
     /// cancelled). 0 means unlimited.

@@ -15,10 +15,8 @@ use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
 
-/// The default and maximum number of entries in a response.
-const ENTRIES_MAX: usize = 1000;
-/// The maximum total size of the payloads in a response. A client reads the rest with its next request.
-const PAYLOAD_BYTES_MAX: usize = 4 * CHANNEL_PAYLOAD_BYTES_MAX;
+/// The maximum total size of the payloads in one message of a subscription.
+pub(super) const PAGE_BYTES_MAX: usize = 4 * CHANNEL_PAYLOAD_BYTES_MAX;
 
 fn no_process() -> ColoniesError {
     ColoniesError::not_found("Process not found")
@@ -46,7 +44,7 @@ impl ColoniesState {
     pub(super) async fn channel_append(&self, call: &SignedCall) -> HandlerResult {
         let payload = payload(call.message.value("payload"))?;
         if payload.len() > CHANNEL_PAYLOAD_BYTES_MAX {
-            return Err(ColoniesError::bad_request("message payload exceeds maximum size"));
+            return Err(ColoniesError::new(500, "message payload exceeds maximum size"));
         }
         let kind = call.message.name("payloadtype")?;
         let action = JobsAction::AppendToChannel {
@@ -65,6 +63,7 @@ impl ColoniesState {
             failure.into_error_with(|rejection| match rejection {
                 JobsRejection::NoProcess => Some(no_process()),
                 JobsRejection::NoChannel => Some(no_channel()),
+                JobsRejection::ChannelFull => Some(ColoniesError::new(500, rejection.to_string())),
                 JobsRejection::NotOwner => {
                     Some(ColoniesError::new(403, "Not authorized to write to channel"))
                 }
@@ -78,8 +77,8 @@ impl ColoniesState {
         let (number, channel) = self.readable_channel(call).await?;
         let after = u64::try_from(call.message.number("afterseq")?).unwrap_or(0);
         let limit = usize::try_from(call.message.number("limit")?).unwrap_or(0);
-        let limit = if limit == 0 { ENTRIES_MAX } else { limit.min(ENTRIES_MAX) };
-        Ok(ResponsePayload::json(&self.render_entries(number, &channel, after, limit).await?))
+        let limit = if limit == 0 { usize::MAX } else { limit };
+        Ok(ResponsePayload::json(&self.render_entries(number, &channel, after, limit, usize::MAX).await?))
     }
 
     /// Returns the channel that a request names, if the caller is the process's submitter or its executor.
@@ -111,16 +110,18 @@ impl ColoniesState {
         channel: &Name,
         after: u64,
         limit: usize,
+        payload_bytes_max: usize,
     ) -> Result<Vec<MsgEntry>, ColoniesError> {
         let _pin = self.handle.store().pin();
         let mut stored = entries(&self.handle.store().read(), process, channel, after, limit);
         let mut bytes = 0;
         let fitting = stored.iter().take_while(|(_, payload)| {
             bytes += payload.len as usize;
-            bytes <= PAYLOAD_BYTES_MAX
+            bytes <= payload_bytes_max
         });
         let fitting = fitting.count();
         stored.truncate(fitting);
+        self.reserve_parts(fitting).await?;
         let mut rendered = Vec::with_capacity(stored.len());
         for (entry, payload) in stored {
             rendered.push(MsgEntry {

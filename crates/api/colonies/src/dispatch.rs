@@ -219,6 +219,19 @@ impl ColoniesState {
         Ok(())
     }
 
+    /// Waits for the removals in a colony that are being applied in steps, so that a read sees each as a whole.
+    pub(super) async fn wait_for_removals(
+        &self,
+        colony: ObjectNumber,
+        data: jobs::RemovedData,
+    ) -> Result<(), ColoniesError> {
+        let unfinished = jobs::unfinished_removals(&self.handle.store().read(), colony, data);
+        for index in unfinished {
+            Box::pin(self.wait_for_unfinished_work(index)).await?;
+        }
+        Ok(())
+    }
+
     /// Proposes an action that creates or changes an object, and returns the object's number.
     pub(super) async fn propose_object_write(
         &self,
@@ -242,7 +255,14 @@ impl ColoniesState {
         self.load_uncounted(location).await
     }
 
-    /// Loads a body that is only inspected or already reserved, without counting it against the response budget.
+    /// Loads a body that is only inspected. It counts against the response budget until the next one replaces
+    /// it.
+    pub(super) async fn load_temporarily(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
+        self.reserve_ahead(location.len as usize * response_budget::COPIES_PER_BODY)?;
+        self.load_uncounted(location).await
+    }
+
+    /// Loads a body that is already reserved, without counting it against the response budget.
     pub(super) async fn load_uncounted(&self, location: BodyLocation) -> Result<Bytes, ColoniesError> {
         let loaded = self.handle.load(location).await;
         yield_after_loading(location).await;

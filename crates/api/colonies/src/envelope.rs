@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::dispatch::SignedCall;
 use super::error::ColoniesError;
 use super::message::RequestMessage;
-use super::signers::SignerCache;
+use super::signers::{self, SignerCache};
 
 /// The message types that need no signature.
 const UNSIGNED: [&str; 2] = ["versionmsg", "getserverinfomsg"];
@@ -28,7 +28,7 @@ const USER_DEFINED_SPEC: [&str; 2] = ["addblueprintmsg", "updateblueprintmsg"];
 const ENVELOPE_VALUES_MAX: usize = 64;
 /// The memory that the objects and arrays of one JSON text may take: about 50,000 objects.
 const CONTAINER_BYTES_MAX: usize = 32 << 20;
-/// Where the request size limit has been raised, they may take this multiple of the text's size instead.
+/// In a larger text, they may take this multiple of the text's size instead.
 const CONTAINER_BYTES_PER_BYTE_MAX: usize = 16;
 
 #[derive(Default, Deserialize)]
@@ -110,6 +110,22 @@ async fn reserve_for_parsing(json: &[u8], reservation: &BodyReservation) -> Resu
     reserved.map_err(|error| ColoniesError::new(503, error.to_string()))
 }
 
+/// Runs work that takes time in proportion to `bytes`. Much work runs on another thread, because it would
+/// delay all connections of this one. The work holds on to `reservation` even if the client disconnects.
+async fn run_sized<T: Send + 'static>(
+    bytes: usize,
+    reservation: &BodyReservation,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ColoniesError> {
+    const IN_PLACE_BYTES_MAX: usize = 1 << 20;
+    if bytes <= IN_PLACE_BYTES_MAX {
+        return Ok(work());
+    }
+    let reservation = reservation.clone();
+    let done = tokio::task::spawn_blocking(move || (work(), reservation)).await;
+    done.map(|(value, _)| value).map_err(|error| ColoniesError::new(503, format!("cannot parse the request: {error}")))
+}
+
 /// A request whose signer has been recovered, and whose payload has not been decoded yet.
 pub(super) struct SignedPayload {
     kind: String,
@@ -119,7 +135,7 @@ pub(super) struct SignedPayload {
 
 /// Unwraps a request and recovers its signer. The memory used is counted in `reservation`.
 pub(super) async fn open(
-    body: &[u8],
+    body: &Bytes,
     signers: &SignerCache,
     reservation: &BodyReservation,
 ) -> Result<SignedPayload, ColoniesError> {
@@ -132,20 +148,20 @@ pub(super) async fn open(
     let invalid_json = |error: serde_json::Error| {
         ColoniesError::bad_request(format!("the request is not valid JSON: {error}"))
     };
-    let envelope: Value = serde_json::from_slice(body).map_err(invalid_json)?;
+    let text = body.clone();
+    let parse = move || serde_json::from_value(normalize_json(serde_json::from_slice(&text)?, &[]));
     let RequestEnvelope { payloadtype: kind, payload, signature } =
-        serde_json::from_value(normalize_json(envelope, &[])).map_err(invalid_json)?;
-    let identity = if UNSIGNED.contains(&kind.as_str()) {
-        Identity::default()
+        run_sized(body.len(), reservation, parse).await?.map_err(invalid_json)?;
+    if UNSIGNED.contains(&kind.as_str()) {
+        return Ok(SignedPayload { kind, signer: Identity::default(), base64: payload });
+    }
+    let (signer, base64) = if kind == "assignprocessmsg" && payload.len() <= signers::PAYLOAD_BYTES_MAX {
+        (signers.recover(&payload, &signature), payload)
     } else {
-        let signer = if kind == "assignprocessmsg" {
-            signers.recover(&payload, &signature)
-        } else {
-            recover(&payload, &signature)
-        };
-        signer.map(Identity).map_err(|error| ColoniesError::new(403, error.to_string()))?
+        run_sized(payload.len(), reservation, move || (recover(&payload, &signature), payload)).await?
     };
-    Ok(SignedPayload { kind, signer: identity, base64: payload })
+    let signer = signer.map(Identity).map_err(|error| ColoniesError::new(403, error.to_string()))?;
+    Ok(SignedPayload { kind, signer, base64 })
 }
 
 /// Decodes and parses a payload. The memory used is counted in `reservation`. Nothing else limits the server
@@ -162,14 +178,18 @@ pub(super) async fn parse_payload(
         check_parsing_cost("the payload", &payload)?;
     }
     reserve_for_parsing(&payload, reservation).await?;
-    let message: Value = serde_json::from_slice(&payload)
-        .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid JSON: {error}")))?;
-    let user_defined: &[&str] = match kind.as_str() {
+    
+    let user_defined: &'static [&str] = match kind.as_str() {
         "importmsg" => &["records"],
         kind if USER_DEFINED_SPEC.contains(&kind) => &["spec"],
         _ => &[],
     };
-    let message = RequestMessage::new(normalize_json(message, user_defined));
+    let bytes = payload.len();
+    let parse = move || serde_json::from_slice(&payload).map(|message| normalize_json(message, user_defined));
+    let message = run_sized(bytes, reservation, parse)
+        .await?
+        .map(RequestMessage::new)
+        .map_err(|error| ColoniesError::bad_request(format!("the payload is not valid JSON: {error}")))?;
     if message.text("msgtype") != kind {
         return Err(ColoniesError::bad_request(format!(
             "Failed to handle {kind}, msg.MsgType does not match payloadType"

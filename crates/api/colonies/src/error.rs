@@ -2,7 +2,10 @@
 
 use quorate_models::jobs::{AccessDenied, JobsRejection};
 use quorate_net::HttpStatus as _;
+use quorate_net::listener::BodyError;
 use quorate_replica::RequestError;
+
+const SIZE_ADVICE: &str = "pass large data as files, or raise the server's limit (COLONIES_REQUEST_BYTES)";
 
 /// An error response: an HTTP status, which is repeated in the body, and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +36,19 @@ impl From<AccessDenied> for ColoniesError {
 
 impl From<RequestError> for ColoniesError {
     fn from(error: RequestError) -> Self {
-        Self::new(error.http_status().as_u16(), error.to_string())
+        match error {
+            RequestError::TooLarge { .. } => Self::new(413, format!("{error}; {SIZE_ADVICE}")),
+            _ => Self::new(error.http_status().as_u16(), error.to_string()),
+        }
+    }
+}
+
+impl From<BodyError> for ColoniesError {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::TooLong { .. } => Self::new(413, format!("{error}; {SIZE_ADVICE}")),
+            _ => Self::new(error.http_status().as_u16(), error.to_string()),
+        }
     }
 }
 

@@ -5,17 +5,25 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use quorate_colonies_wire::{format_time, objects};
-use quorate_models::jobs::{self, JobsAction, JobsRejection, JsonDocument, Name, StoredObject};
+use quorate_models::jobs::{self, JobsAction, JobsRejection, JsonDocument, Name, ObjectNumber, StoredObject};
 
 use super::ColoniesState;
 use super::dispatch::{HandlerResult, SignedCall};
 use super::envelope::ResponsePayload;
-use super::error::ColoniesError;
+use super::error::{ColoniesError, ProposalError};
 use super::listing::ObjectQuery;
 use super::message::name;
 use super::response_budget::PART_BYTES;
 
 impl ColoniesState {
+    /// Authorizes a request, and waits until it cannot see a part of a large removal. Returns the colony.
+    async fn colony_of_files(&self, call: &SignedCall) -> Result<ObjectNumber, ColoniesError> {
+        self.read_index().await?;
+        let (colony, _) = self.check_member(call.signer, &call.message.name("colonyname")?, true)?;
+        self.wait_for_removals(colony, jobs::RemovedData::Objects).await?;
+        Ok(colony)
+    }
+
     async fn render_file(
         &self,
         colony: &Name,
@@ -60,8 +68,7 @@ impl ColoniesState {
     /// Returns one file by ID. Otherwise returns all revisions of a name, newest first, or only the latest.
     pub(super) async fn file(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.read_index().await?;
-        let (number, _) = self.check_member(call.signer, &colony, true)?;
+        let number = self.colony_of_files(call).await?;
         let (id, label, name) =
             (call.message.text("fileid"), call.message.name("label")?, call.message.name("name")?);
         let stored = if !id.is_empty() {
@@ -93,8 +100,7 @@ impl ColoniesState {
 
     pub(super) async fn files(&self, call: &SignedCall) -> HandlerResult {
         let (colony, label) = (call.message.name("colonyname")?, call.message.name("label")?);
-        self.read_index().await?;
-        let (number, _) = self.check_member(call.signer, &colony, true)?;
+        let number = self.colony_of_files(call).await?;
         // In reverse order, the latest revision of each file comes first.
         let (prefix, mut previous) = (label.key(), None);
         let is_latest = |file: &jobs::File| previous.replace(file.name.clone()).as_ref() != Some(&file.name);
@@ -117,9 +123,8 @@ impl ColoniesState {
     /// Returns the labels that start with a name, or all labels if it is empty. With `exact`, returns only
     /// that label and its sublabels.
     pub(super) async fn file_labels(&self, call: &SignedCall) -> HandlerResult {
-        let (colony, name) = (call.message.name("colonyname")?, call.message.text("name"));
-        self.read_index().await?;
-        let (number, _) = self.check_member(call.signer, &colony, true)?;
+        let name = call.message.text("name");
+        let number = self.colony_of_files(call).await?;
         let exact = call.message.flag("exact");
         let is_match = |label: &str| match label.strip_prefix(name) {
             Some(rest) => !exact || name.is_empty() || rest.is_empty() || rest.starts_with('/'),
@@ -147,13 +152,25 @@ impl ColoniesState {
     pub(super) async fn remove_file(&self, call: &SignedCall) -> HandlerResult {
         let (colony, id) = (call.message.name("colonyname")?, call.message.text("fileid"));
         let (label, name) = (call.message.name("label")?, call.message.name("name")?);
-        let action = match () {
-            () if !id.is_empty() => JobsAction::RemoveFile { file: self.resolve_id(id) },
-            () if !label.is_empty() && !name.is_empty() => JobsAction::RemoveFiles { colony, label, name },
-            () => return Err(ColoniesError::bad_request("malformatted remove file msg")),
-        };
-        self.propose(call.signer, action).await?;
+        if !id.is_empty() {
+            let colony = self.colony_of_files(call).await?;
+            if let Some(file) = self.object_by_id::<jobs::File>(id).filter(|file| file.value.colony == colony) {
+                self.remove_if_present(call, JobsAction::RemoveFile { file: file.number }).await?;
+            }
+        } else if label.is_empty() || name.is_empty() {
+            return Err(ColoniesError::bad_request("malformatted remove file msg"));
+        } else {
+            self.propose(call.signer, JobsAction::RemoveFiles { colony, label, name }).await?;
+        }
         Ok(ResponsePayload::done())
+    }
+
+    /// Proposes a removal. As in Colonies, it succeeds if the object is already gone.
+    async fn remove_if_present(&self, call: &SignedCall, removal: JobsAction) -> Result<(), ColoniesError> {
+        match self.propose(call.signer, removal).await {
+            Ok(_) | Err(ProposalError::Rejected(JobsRejection::NotFound(_))) => Ok(()),
+            Err(failure) => Err(failure.into()),
+        }
     }
 
     // ---- Snapshots ----
@@ -180,15 +197,18 @@ impl ColoniesState {
 
     pub(super) async fn create_snapshot(&self, call: &SignedCall) -> HandlerResult {
         let (colony, name) = (call.message.name("colonyname")?, call.message.name("name")?);
+        self.colony_of_files(call).await?;
+        // Clients cut this label off the label of each file to find the file's directory.
+        let label = call.message.text("label");
         let action = JobsAction::AddSnapshot {
             colony: colony.clone(),
-            label: call.message.name("label")?,
+            label: super::message::name("label", label.strip_suffix('/').unwrap_or(label))?,
             name: name.clone(),
         };
         let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
-                JobsRejection::Exists(_) => Some(ColoniesError::bad_request(format!(
-                    "Snapshot with name <{name}> in Colony <{colony}> already exists"
+                JobsRejection::Exists(_) => Some(ColoniesError::new(500, format!(
+"Snapshot with name <{name}> in Colony <{colony}> already exists"
                 ))),
                 _ => None,
             })
@@ -200,13 +220,13 @@ impl ColoniesState {
         Ok(ResponsePayload::json(&self.render_snapshot(&colony, &stored).await?))
     }
 
-    /// Returns the snapshot that a request identifies by ID or by name.
-    fn named_snapshot(
+    /// Returns the snapshot that a request identifies by ID or by name, if it exists.
+    async fn named_snapshot(
         &self,
         call: &SignedCall,
         verb: &str,
-    ) -> Result<StoredObject<jobs::Snapshot>, ColoniesError> {
-        let (colony, _) = self.check_member(call.signer, &call.message.name("colonyname")?, true)?;
+    ) -> Result<Option<StoredObject<jobs::Snapshot>>, ColoniesError> {
+        let colony = self.colony_of_files(call).await?;
         let (id, name) = (call.message.text("snapshotid"), call.message.name("name")?);
         let stored = match () {
             () if !id.is_empty() => self.object_by_id(id),
@@ -215,33 +235,35 @@ impl ColoniesState {
                 return Err(ColoniesError::new(500, format!("Failed to {verb} snapshot, malformatted msg")));
             }
         };
-        let stored = stored.filter(|snapshot: &StoredObject<jobs::Snapshot>| snapshot.value.colony == colony);
-        stored.ok_or_else(|| {
-            ColoniesError::not_found(format!("Failed to {verb} snapshot, there is no such snapshot"))
-        })
+        Ok(stored.filter(|snapshot: &StoredObject<jobs::Snapshot>| snapshot.value.colony == colony))
     }
 
     pub(super) async fn snapshot(&self, call: &SignedCall) -> HandlerResult {
-        self.read_index().await?;
-        let snapshot = self.named_snapshot(call, "get")?;
-        Ok(ResponsePayload::json(&self.render_snapshot(&call.message.name("colonyname")?, &snapshot).await?))
+        let colony = call.message.name("colonyname")?;
+        let snapshot = self.named_snapshot(call, "get").await?.ok_or_else(|| {
+            let selector = match call.message.text("snapshotid") {
+                "" => format!("name <{}>", call.message.text("name")),
+                id => format!("Id <{id}>"),
+            };
+            ColoniesError::new(500, format!("Snapshot not found with {selector} in Colony <{colony}> does not exists"))
+        })?;
+        Ok(ResponsePayload::json(&self.render_snapshot(&colony, &snapshot).await?))
     }
 
     pub(super) async fn snapshots(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
-        self.read_index().await?;
-        let (number, _) = self.check_member(call.signer, &colony, true)?;
+        let number = self.colony_of_files(call).await?;
         let mut rendered = Vec::new();
-        for snapshot in self.list_objects::<jobs::Snapshot>(number, b"").await? {
+        for snapshot in self.list_objects::<jobs::Snapshot>(number, b"").await?.into_iter().rev() {
             rendered.push(self.render_snapshot(&colony, &snapshot).await?);
         }
         Ok(ResponsePayload::json(&rendered))
     }
 
     pub(super) async fn remove_snapshot(&self, call: &SignedCall) -> HandlerResult {
-        self.read_index().await?;
-        let snapshot = self.named_snapshot(call, "remove")?.number;
-        self.propose(call.signer, JobsAction::RemoveSnapshot { snapshot }).await?;
+        if let Some(snapshot) = self.named_snapshot(call, "remove").await? {
+            self.remove_if_present(call, JobsAction::RemoveSnapshot { snapshot: snapshot.number }).await?;
+        }
         Ok(ResponsePayload::done())
     }
 

@@ -8,7 +8,7 @@ use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
 use super::listing::push_up_to;
 use super::processes::{count, state_of};
-use super::response_budget::PART_BYTES;
+use super::response_budget::{COPIES_PER_BODY, PART_BYTES};
 use super::{ColoniesState, specs};
 
 impl ColoniesState {
@@ -17,14 +17,14 @@ impl ColoniesState {
             ColoniesError::bad_request("Failed to submit workflow, msg.WorkflowSpec is nil")
         })?;
         let colony = super::message::name("colonyname", &workflow.colonyname)?;
-        let jobs = specs::jobs(workflow)?;
+        let jobs = specs::jobs(workflow, 500)?;
         if jobs.is_empty() {
             return Err(ColoniesError::bad_request("Failed to submit workflow, it has no functions"));
         }
-        // One more part covers the workflow's own body.
-        self.reserve_ahead(
-            jobs.iter().map(|job| 1 + job.parents.len()).sum::<usize>().saturating_add(1) * PART_BYTES,
-        )?;
+        // Two more parts cover the workflow's own body, and the rest of the largest process's body.
+        let parts = jobs.iter().map(|job| 1 + job.parents.len()).sum::<usize>() + 2;
+        let largest_spec = jobs.iter().map(|job| job.spec.len()).max().unwrap_or(0);
+        self.reserve_ahead(parts * PART_BYTES + largest_spec * COPIES_PER_BODY)?;
         let graph = self
             .propose_object_write(call.signer, JobsAction::SubmitGraph { colony: colony.clone(), jobs })
             .await?;

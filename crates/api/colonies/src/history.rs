@@ -196,9 +196,7 @@ impl HistoryBacklog {
                 let Some(log) = jobs::log(&store.read(), colony, entry.time_ns, log_index) else {
                     return Ok(0);
                 };
-                let rendered = shared.render_log(&log, shared.load_text(log.message).await?);
-                page.logs
-                    .push(objects::Log { colonyname: shared.colony_name(colony).to_string(), ..rendered });
+                page.logs.push(shared.render_log(colony, &log, shared.load_text(log.message).await?));
                 Ok(log.message.len as usize)
             }
         }

@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod admin;
+mod attributes;
 mod blueprints;
 mod bootstrap;
 mod channels;
@@ -24,6 +25,7 @@ mod colony_queues;
 mod dispatch;
 mod envelope;
 mod error;
+mod fair_share;
 mod files;
 mod graphs;
 mod history;
@@ -54,7 +56,6 @@ use bytes::Bytes;
 use http::{Method, Request, Response};
 use quorate_member::MemberHandle;
 use quorate_models::jobs::{self, Identity, JobsRejection};
-use quorate_net::fairness::{self, ClientId};
 use quorate_net::listener::websocket::{self, WebSocketAcceptor};
 use quorate_net::listener::{
     Api, ApiHandler, ApiKind, Body, BodyBudget, BodyReservation, CrossSiteAccess, MemoryBudget, RequestBody,
@@ -163,6 +164,8 @@ impl Colonies {
                 "unknown time zone; this server will reject crons that have a cron expression"
             );
         }
+        // A member that also serves other APIs may have a lower limit.
+        let config = Config { request_bytes_max: config.request_bytes_max.min(handle.request_bytes_max()), ..config };
         let waiters = WaiterRegistry::default();
         Self {
             shared: Arc::new(ColoniesState {
@@ -252,7 +255,7 @@ impl ColoniesState {
             &reservation,
         );
         let read = match tokio::time::timeout(BODY_TIMEOUT, reading).await {
-            Ok(read) => read.map_err(|body_error| ColoniesError::bad_request(body_error.to_string())),
+            Ok(read) => read.map_err(ColoniesError::from),
             Err(_) => Err(ColoniesError::new(408, "timed out while reading the request body")),
         };
         let response = async { self.handle_body(&read?, &reservation, span).await };
@@ -270,35 +273,27 @@ impl ColoniesState {
         if is_bootstrapped { Ok(()) } else { Err(ProposalError::Rejected(JobsRejection::NoOwner).into()) }
     }
 
-    /// Charges the request to the signer's colony. Returns `false` if the signer has no rights in the
-    /// cluster.
-    fn identify(&self, signer: Identity) -> bool {
-        let tables = self.handle.store().read();
-        let client = if jobs::check_server_owner(&tables, signer).is_ok() {
-            // No colony has the number 0.
-            Some(ClientId::Colony(0))
-        } else {
-            jobs::colony_of_identity(&tables, signer).map(|colony| ClientId::Colony(colony.0))
-        };
-        client.map(fairness::identify).is_some()
+    fn is_known(&self, signer: Identity) -> bool {
+        jobs::is_known_identity(&self.handle.store().read(), signer)
     }
 
     async fn admit(
         &self,
-        body: &[u8],
+        body: &Bytes,
         reservation: &BodyReservation,
     ) -> Result<dispatch::SignedCall, ColoniesError> {
         let payload = envelope::open(body, &self.signers, reservation).await?;
-        if !self.identify(payload.signer) && payload.base64.len() > UNKNOWN_SIGNER_PAYLOAD_BYTES_MAX {
+        if payload.base64.len() > UNKNOWN_SIGNER_PAYLOAD_BYTES_MAX && !self.is_known(payload.signer) {
             self.check_bootstrapped()?;
             // This member may not have applied the signer's registration yet.
             self.read_index().await?;
-            if !self.identify(payload.signer) {
+            if !self.is_known(payload.signer) {
                 return Err(ColoniesError::new(403, "Access denied: the signer is not known to this server"));
             }
         }
         let is_server_owner = jobs::check_server_owner(&self.handle.store().read(), payload.signer).is_ok();
         let call = envelope::parse_payload(payload, is_server_owner, reservation).await?;
+        self.charge_to_colony(&call);
         self.check_bootstrapped()?;
         self.reject_replay(&call).await?;
         Ok(call)
@@ -306,7 +301,7 @@ impl ColoniesState {
 
     async fn handle_body(
         self: &Arc<Self>,
-        body: &[u8],
+        body: &Bytes,
         reservation: &BodyReservation,
         span: Option<SpanName>,
     ) -> Result<Bytes, ColoniesError> {

@@ -1,5 +1,6 @@
 //! Reads lists from the tables in pages. The tables are unlocked, and other tasks run, between pages.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use quorate_models::jobs::{self, NamedObject, ObjectNumber, ScanCursor, StoredObject};
@@ -49,13 +50,37 @@ impl ColoniesState {
         }
     }
 
-    /// Returns the objects of one kind in a colony whose keys start with `prefix`.
+    /// Returns the objects of one kind in a colony whose keys start with `prefix`, oldest first.
     pub(super) async fn list_objects<O: NamedObject>(
         &self,
         colony: ObjectNumber,
         prefix: &[u8],
     ) -> Result<Vec<StoredObject<O>>, ColoniesError> {
-        self.select_objects(ObjectQuery::all(colony, prefix), |_| true).await
+        let mut objects = self.select_objects(ObjectQuery::all(colony, prefix), |_: &O| true).await?;
+        objects.sort_unstable_by_key(|stored| stored.number);
+        Ok(objects)
+    }
+
+    /// Returns the numbers of a colony's `max` oldest objects of one kind.
+    pub(super) async fn oldest_objects<O: NamedObject>(
+        &self,
+        colony: ObjectNumber,
+        max: usize,
+    ) -> Result<BTreeSet<ObjectNumber>, ColoniesError> {
+        let count = jobs::count_objects(&self.handle.store().read(), O::KIND, colony);
+        self.reserve_parts(max.min(count as usize)).await?;
+        let mut oldest = BTreeSet::new();
+        self.scan(|tables, cursor| {
+            jobs::visit_objects::<O>(tables, colony, b"", false, cursor, |stored| {
+                oldest.insert(stored.number);
+                if oldest.len() > max {
+                    oldest.pop_last();
+                }
+                ControlFlow::Continue(())
+            });
+        })
+        .await;
+        Ok(oldest)
     }
 
     /// Returns the first object of one kind in a colony for which `is_match` returns true.

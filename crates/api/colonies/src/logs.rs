@@ -12,11 +12,11 @@ use super::error::ColoniesError;
 use super::listing::push_up_to;
 use super::response_budget::COPIES_PER_BODY;
 
-const LOGS_MAX: i64 = 500;
-const SEARCH_RESULTS_MAX: i64 = 100;
+const LOGS_MAX: usize = 500;
+const SEARCH_RESULTS_MAX: usize = 100;
 const DAYS_MAX: i64 = 30;
-/// The maximum number of log messages that one search examines.
-const SEARCHED_MAX: usize = 200_000;
+/// The maximum size of a compiled search pattern. Matching can take this much work for each byte of a message.
+const PATTERN_BYTES_MAX: usize = 64 << 10;
 const NANOS_PER_DAY: u64 = 86_400_000_000_000;
 
 impl ColoniesState {
@@ -35,7 +35,8 @@ impl ColoniesState {
                     }
                     _ => return None,
                 };
-                Some(ColoniesError::new(500, reason))
+                let status = if *rejection == JobsRejection::NoProcess { 500 } else { 403 };
+                Some(ColoniesError::new(status, reason))
             })
         })?;
         Ok(ResponsePayload::done())
@@ -62,30 +63,29 @@ impl ColoniesState {
 
     pub(super) async fn logs(&self, call: &SignedCall) -> HandlerResult {
         let executor = call.message.name("executorname")?;
-        let source = if executor.is_empty() {
+        let (colony, source) = if executor.is_empty() {
             let missing = ColoniesError::new(500, "Failed to get logs, process does not exist");
-            LogSource::Process(self.authorized_process(call, missing).await?.0)
+            let (number, process) = self.authorized_process(call, missing).await?;
+            (process.colony, LogSource::Process(number))
         } else {
             self.read_index().await?;
             let (colony, _) = self.check_member(call.signer, &call.message.name("colonyname")?, true)?;
             let executor = self.find_object::<Executor>(colony, &executor);
             let executor = executor
                 .ok_or_else(|| ColoniesError::new(500, "Failed to get logs, executor does not exist"))?;
-            LogSource::Colony { colony, executor: Some(executor.number) }
+            (colony, LogSource::Colony { colony, executor: Some(executor.number) })
         };
-        let count = call.message.number("count")?;
+        let count = call.message.count()?;
         if count > LOGS_MAX {
             return Err(ColoniesError::new(403, format!("Count exceeds max log count ({LOGS_MAX})")));
         }
-        let query = LogQuery {
-            source,
-            since: u64::try_from(call.message.number("since")?).unwrap_or(0),
-            latest: call.message.flag("latest"),
-        };
+        let latest = call.message.flag("latest");
+        let since = if latest { 0 } else { u64::try_from(call.message.number("since")?).unwrap_or(0) };
+        let query = LogQuery { source, since, latest };
         let _pin = self.handle.store().pin();
-        let (max, mut messages) = (usize::try_from(count).unwrap_or(0), Vec::new());
+        let mut messages = Vec::new();
         self.scan(|tables, cursor| {
-            jobs::visit_logs(tables, &query, cursor, |log| push_up_to(&mut messages, log, max))
+            jobs::visit_logs(tables, &query, cursor, |log| push_up_to(&mut messages, log, count))
         })
         .await;
         if query.latest {
@@ -94,15 +94,14 @@ impl ColoniesState {
         let mut rendered = Vec::with_capacity(messages.len());
         for log in messages {
             let message = self.load_text(log.message).await?;
-            rendered.push(self.render_log(&log, message));
+            rendered.push(self.render_log(colony, &log, message));
         }
         Ok(ResponsePayload::json(&rendered))
     }
 
-    pub(super) fn render_log(&self, log: &jobs::LogMessage, message: String) -> objects::Log {
+    pub(super) fn render_log(&self, colony: jobs::ObjectNumber, log: &jobs::LogMessage, message: String) -> objects::Log {
         let executor = jobs::get::<Executor>(&self.handle.store().read(), log.executor);
-        let (name, colony) =
-            executor.map(|executor| (executor.value.name, executor.value.colony)).unwrap_or_default();
+        let name = executor.map(|executor| executor.value.name).unwrap_or_default();
         objects::Log {
             processid: log.process.map(|process| self.object_id(process)).unwrap_or_default(),
             colonyname: self.colony_name(colony).to_string(),
@@ -112,12 +111,12 @@ impl ColoniesState {
         }
     }
 
-    /// Returns a colony's newest log messages that contain a string.
+    /// Returns a colony's oldest log messages of the last days that contain a pattern.
     pub(super) async fn search_logs(&self, call: &SignedCall) -> HandlerResult {
         let name = call.message.name("colonyname")?;
         self.read_index().await?;
         let (colony, _) = self.check_member(call.signer, &name, true)?;
-        let (count, days) = (call.message.number("count")?, call.message.number("days")?);
+        let (count, days) = (call.message.count()?, call.message.number("days")?);
         if count > SEARCH_RESULTS_MAX {
             return Err(ColoniesError::bad_request(format!(
                 "Count exceeds max log count ({SEARCH_RESULTS_MAX})"
@@ -130,29 +129,77 @@ impl ColoniesState {
         let query = LogQuery {
             source: LogSource::Colony { colony, executor: None },
             since: super::recurring::now_nanos().saturating_sub(days * NANOS_PER_DAY),
-            latest: true,
+            latest: false,
         };
-        let text = call.message.text("text");
+        let pattern = SearchPattern::parse(call.message.text("text"))?;
         let _pin = self.handle.store().pin();
-        let (max, mut rendered) = (usize::try_from(count).unwrap_or(0), Vec::new());
-        let (mut cursor, mut searched) = (ScanCursor::default(), 0);
-        while rendered.len() < max && searched < SEARCHED_MAX && !cursor.is_finished() {
+        let (mut rendered, mut cursor) = (Vec::new(), ScanCursor::default());
+        while rendered.len() < count && !cursor.is_finished() {
             let mut page = Vec::new();
             jobs::visit_logs(&self.handle.store().read(), &query, &mut cursor, |log| {
                 page.push(log);
                 ControlFlow::Continue(())
             });
-            searched += page.len();
+            
             for log in page {
-                let message = String::from_utf8_lossy(&self.load_uncounted(log.message).await?).into_owned();
-                if message.contains(text) {
+                let message = String::from_utf8_lossy(&self.load_temporarily(log.message).await?).into_owned();
+                if pattern.is_in(&message) {
                     self.reserve_bytes(message.len() * COPIES_PER_BODY)?;
-                    if push_up_to(&mut rendered, self.render_log(&log, message), max).is_break() {
+                    if push_up_to(&mut rendered, self.render_log(colony, &log, message), count).is_break() {
                         break;
                     }
                 }
             }
         }
         Ok(ResponsePayload::json(&rendered))
+    }
+}
+
+/// The text of a search. Colonies passes it to SQL's `LIKE`, so `%` matches any text, `_` matches any
+/// character, and a backslash escapes the next character.
+enum SearchPattern<'a> {
+    Literal(&'a str),
+    Wildcards(regex::Regex),
+}
+
+impl<'a> SearchPattern<'a> {
+    fn parse(text: &'a str) -> Result<Self, ColoniesError> {
+        if !text.contains(['%', '_', '\\']) {
+            return Ok(Self::Literal(text));
+        }
+        let too_long = || ColoniesError::bad_request("the search text has too many wildcards or is too long");
+        if text.len() > PATTERN_BYTES_MAX {
+            return Err(too_long());
+        }
+        let (mut expression, mut characters) = (String::from("(?s)"), text.chars());
+        while let Some(character) = characters.next() {
+            match character {
+                '%' => expression.push_str(".*"),
+                '_' => expression.push('.'),
+                '\\' => expression.push_str(&regex::escape(&characters.next().unwrap_or('%').to_string())),
+                literal => expression.push_str(&regex::escape(&literal.to_string())),
+            }
+        }
+        let built = regex::RegexBuilder::new(&expression).size_limit(PATTERN_BYTES_MAX).build();
+        built.map(Self::Wildcards).map_err(|_| too_long())
+    }
+
+    fn is_in(&self, message: &str) -> bool {
+        match self {
+            Self::Literal(text) => message.contains(text),
+            Self::Wildcards(expression) => expression.is_match(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_has_the_wildcards_of_sql() {
+        let finds = |text| SearchPattern::parse(text).expect("the pattern is valid").is_in("step 1.\n50% done");
+        assert_eq!(["1.", "step%done", "step_1", "50\\% d", ""].map(finds), [true; 5]);
+        assert_eq!(["st.p_", "done%step", "step\\_1", "Step"].map(finds), [false; 4]);
     }
 }

@@ -20,6 +20,16 @@ impl RequestMessage {
         self.0.get(field).and_then(Value::as_str).unwrap_or_default()
     }
 
+    /// Returns a nested string field by its JSON pointer, or an empty string if there is none.
+    pub fn text_at(&self, pointer: &str) -> &str {
+        self.0.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Returns the field `count`, which limits the length of a list.
+    pub fn count(&self) -> Result<usize, ColoniesError> {
+        usize::try_from(self.number("count")?).map_err(|_| ColoniesError::bad_request("count must not be negative"))
+    }
+
     pub fn number(&self, field: &str) -> Result<i64, ColoniesError> {
         match self.0.get(field) {
             None => Ok(0),

@@ -1,11 +1,11 @@
-//! Handlers for processes and their attributes.
+//! Handlers for processes.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_colonies_wire::objects::{Attribute, FunctionSpec, state};
-use quorate_colonies_wire::{cpu_millis, memory_bytes};
+use quorate_colonies_wire::objects::{FunctionSpec, state};
+use quorate_colonies_wire::{QuantityError, cpu_millis, memory_bytes};
 use quorate_models::jobs::{
     self, AssignAttempt, ColonyMember, Executor, Identity, JobsAction, JobsRejection, JobsResult, ListFilter,
     Name, ObjectNumber, Process, ProcessOutcome, ProcessState, ProcessTags, Resources, Selection,
@@ -22,7 +22,7 @@ use super::listing::push_up_to;
 use super::{ColoniesState, response_budget, specs};
 
 /// The maximum number of processes in one response.
-pub(super) const COUNT_MAX: i64 = 100;
+const COUNT_MAX: usize = 100;
 /// The interval at which a waiting executor is recorded as alive.
 const LIVENESS_INTERVAL_NANOS: u64 = 30_000_000_000;
 /// How long an idempotent command is retried during a leader change, and the pause between attempts.
@@ -32,11 +32,11 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 pub(super) fn count(call: &SignedCall) -> Result<usize, ColoniesError> {
-    let count = call.message.number("count")?;
+    let count = call.message.count()?;
     if count > COUNT_MAX {
         return Err(ColoniesError::bad_request(format!("Count is larger than MaxCount limit <{COUNT_MAX}>")));
     }
-    Ok(usize::try_from(count).unwrap_or(0))
+    Ok(count)
 }
 
 pub(super) fn state_of(number: i64) -> Option<ProcessState> {
@@ -122,13 +122,7 @@ impl ColoniesState {
         if timeout == 0 {
             return Err(ColoniesError::bad_request("Invalid timeout value, timeout cannot be zero"));
         }
-        let invalid =
-            |error: quorate_colonies_wire::QuantityError| ColoniesError::bad_request(error.to_string());
-        let offer = Resources {
-            cpu_millis: cpu_millis(call.message.text("availablecpu")).map_err(invalid)?,
-            memory_bytes: memory_bytes(call.message.text("availablemem")).map_err(invalid)?,
-            storage_bytes: 0,
-        };
+        let offer = offered_resources(call)?;
         let max_wait = u64::try_from(timeout).map(Duration::from_secs).unwrap_or_default().min(WAIT_MAX);
         let deadline = Instant::now() + max_wait;
         let executor = self.executor_of(call.signer, &colony).await?;
@@ -160,7 +154,10 @@ impl ColoniesState {
                     }
                 });
             }
-            let wake_at = deadline.min(Instant::now() + Duration::from_nanos(liveness_interval));
+            // No event announces the work behind removed processes that are still queued.
+            let is_obstructed = !paused && jobs::has_work(&self.handle.store().read(), &executor.value, offer);
+            let pause = if is_obstructed { RETRY_PAUSE } else { Duration::from_nanos(liveness_interval) };
+            let wake_at = deadline.min(Instant::now() + pause);
             drop(tokio::time::timeout_at(wake_at, registration.wait()).await);
         }
     }
@@ -312,6 +309,9 @@ impl ColoniesState {
         } else {
             ProcessOutcome::Failure { errors: texts(call, "errors")? }
         };
+        let is_repeated = jobs::get_process(&self.handle.store().read(), process)
+            .is_some_and(|process| process.state == ProcessState::Successful);
+        let repeated = is_repeated.then(|| outcome.clone());
         let close = JobsAction::Close { process, outcome };
         // Only a successful close is idempotent. A repeated failure is rejected.
         let closed = if succeeds {
@@ -320,7 +320,25 @@ impl ColoniesState {
             self.propose(call.signer, close).await
         };
         closed.map_err(|failure| failure.into_error_with(|rejection| close_error(rejection, succeeds)))?;
+        if let Some(outcome) = repeated {
+            self.check_same_outcome(process, &outcome).await?;
+        }
         Ok(ResponsePayload::done())
+    }
+
+    /// Fails if a repeated close has a different output, which the model does not store.
+    async fn check_same_outcome(&self, process: ObjectNumber, repeated: &ProcessOutcome) -> Result<(), ColoniesError> {
+        let _pin = self.handle.store().pin();
+        let location = jobs::outcome(&self.handle.store().read(), process);
+        let none = ProcessOutcome::Success { output: String::new() };
+        let stored = match location {
+            Some(location) => ProcessOutcome::decode(&self.load_temporarily(location).await?),
+            None => none.clone(),
+        };
+        if *repeated == none || *repeated == stored {
+            return Ok(());
+        }
+        Err(ColoniesError::bad_request("Tried to change the output of a successful process"))
     }
 
     pub(super) async fn set_output(&self, call: &SignedCall) -> HandlerResult {
@@ -328,17 +346,15 @@ impl ColoniesState {
         let action = JobsAction::SetOutput { process, output: list(call, "out")? };
         self.propose(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| {
-                let reason = match rejection {
-                    JobsRejection::NoProcess => "Failed to set output, process is nil",
-                    JobsRejection::NotRunning | JobsRejection::NotAssigned => {
-                        "Failed to set output, process is not running"
-                    }
-                    JobsRejection::NotOwner => {
-                        "Failed to close process as successful, not allowed to close process as successful"
+                let (status, reason) = match rejection {
+                    JobsRejection::NoProcess => (500, "Failed to set output, process is nil"),
+                    JobsRejection::NotRunning => (403, "Failed to set output, process is not running"),
+                    JobsRejection::NotOwner | JobsRejection::NotAssigned => {
+                        (403, "Failed to close process as successful, not allowed to close process as successful")
                     }
                     _ => return None,
                 };
-                Some(ColoniesError::new(500, reason))
+                Some(ColoniesError::new(status, reason))
             })
         })?;
         Ok(ResponsePayload::done())
@@ -353,13 +369,13 @@ impl ColoniesState {
                     Some(ColoniesError::new(500, "Failed to cancel process, process is nil"))
                 }
                 JobsRejection::Closed(ProcessState::Cancelled) => {
-                    Some(ColoniesError::new(500, "Tried to cancel already cancelled process"))
+                    Some(ColoniesError::bad_request("Tried to cancel already cancelled process"))
                 }
                 JobsRejection::Closed(state) => {
-                    Some(ColoniesError::new(500, format!("Tried to cancel {state} process")))
+                    Some(ColoniesError::bad_request(format!("Tried to cancel {state} process")))
                 }
                 JobsRejection::InGraph => Some(ColoniesError::bad_request(
-                    "Failed to cancel process, it is part of a workflow: cancel the entire workflow instead",
+                    "Failed to cancel, cannot cancel a process part of a workflow, cancel the entire workflow instead",
                 )),
                 _ => None,
             })
@@ -422,13 +438,13 @@ impl ColoniesState {
     ) -> HandlerResult {
         let numbers = {
             let tables = self.handle.store().read();
-            let exists = jobs::get_graph(&tables, graph).is_some_and(|graph| graph.colony == colony);
+            let exists = jobs::visible_graph(&tables, graph).is_some_and(|graph| graph.colony == colony);
             if exists { jobs::members_of_graph(&tables, graph) } else { Vec::new() }
         };
         Ok(ResponsePayload::json(&self.render_processes(&numbers[..numbers.len().min(count)]).await?))
     }
 
-    /// Returns the processes that entered a state within the last `seconds`.
+    /// Returns all processes in a state that were submitted within the last `seconds`, oldest first.
     pub(super) async fn process_history(&self, call: &SignedCall) -> HandlerResult {
         let colony = call.message.name("colonyname")?;
         self.read_index().await?;
@@ -439,28 +455,27 @@ impl ColoniesState {
         let secs = u64::try_from(call.message.number("seconds")?).unwrap_or(0);
         let since = super::recurring::now_nanos().saturating_sub(secs.saturating_mul(1_000_000_000));
         let executor = call.message.text("executorid");
-        let mut numbers = Vec::new();
+        let is_match = |process: &Process| {
+            let assignee = process.executor.and(process.last_assignee);
+            process.submitted >= since && (executor.is_empty() || assignee.is_some_and(|id| id.to_string() == executor))
+        };
+        // Waiting processes are listed by priority. The others are listed by a time after their submission.
+        let listed_since = if state == ProcessState::Waiting { 0 } else { since };
+        let filter = ListFilter { since: listed_since, ..ListFilter::all(colony, state) };
+        let (mut matches, mut reserved) = (Vec::new(), Ok(()));
         self.scan(|tables, cursor| {
-            let matches_executor = |process: &Process| {
-                let assigned = process.executor.and_then(|number| jobs::get::<Executor>(tables, number));
-                executor.is_empty()
-                    || assigned.is_some_and(|assigned| assigned.value.id.to_string() == executor)
-            };
-            // Waiting processes are listed by priority rather than by time.
-            let listed_since = if state == ProcessState::Waiting { 0 } else { since };
-            let filter = ListFilter { since: listed_since, ..ListFilter::all(colony, state) };
             jobs::visit_processes(tables, &filter, cursor, |number| {
-                let is_match = jobs::get_process(tables, number).is_some_and(|process| {
-                    process.submitted.max(process.ended) >= since && matches_executor(&process)
-                });
-                if is_match {
-                    push_up_to(&mut numbers, number, COUNT_MAX as usize)
-                } else {
-                    ControlFlow::Continue(())
+                if let Some(process) = jobs::get_process(tables, number).filter(is_match) {
+                    matches.push((process.submitted, number));
+                    reserved = self.reserve_bytes(response_budget::PART_BYTES);
                 }
+                if reserved.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
         })
         .await;
+        reserved?;
+        matches.sort_unstable();
+        let numbers: Vec<ObjectNumber> = matches.into_iter().map(|(_, number)| number).collect();
         Ok(ResponsePayload::json(&self.render_processes(&numbers).await?))
     }
 
@@ -493,57 +508,27 @@ impl ColoniesState {
                 number => {
                     let state = state_of(number);
                     Some(state.ok_or_else(|| {
-                        ColoniesError::bad_request("invalid state when deleting all processes")
+                        ColoniesError::bad_request("Invalid state when deleting all processes")
                     })?)
                 }
             };
         self.propose(call.signer, JobsAction::RemoveProcesses(Selection::All { colony, state })).await?;
         Ok(ResponsePayload::done())
     }
+}
 
-    // ---- Attributes ----
-
-    pub(super) async fn add_attribute(&self, call: &SignedCall) -> HandlerResult {
-        let attribute: Attribute = call
-            .message
-            .object("attribute")?
-            .ok_or_else(|| ColoniesError::bad_request("Failed to add attribute, attribute is nil"))?;
-        let process = self.resolve_id(&attribute.targetid);
-        let key = super::message::name("key", &attribute.key)?;
-        let kind = u8::try_from(attribute.attributetype)
-            .map_err(|_| ColoniesError::bad_request("Failed to add attribute, invalid attribute type"))?;
-        let action = JobsAction::AddAttribute { process, kind, key, value: attribute.value.clone() };
-        self.propose(call.signer, action).await.map_err(|failure| {
-            failure.into_error_with(|rejection| match rejection {
-                JobsRejection::NoProcess => Some(ColoniesError::not_found("Failed to add attribute, process not found")),
-                JobsRejection::NotRunning | JobsRejection::NotAssigned => {
-                    Some(ColoniesError::new(403, "Failed to add attribute, process is not running"))
-                }
-                JobsRejection::NotOwner => Some(ColoniesError::new(
-                    403,
-                    "Failed to add attribute, only the executor that runs the process is allowed to set attributes",
-                )),
-                _ => None,
-            })
-        })?;
-        Ok(ResponsePayload::json(&self.complete_attribute(process, attribute)))
-    }
-
-    pub(super) async fn attribute(&self, call: &SignedCall) -> HandlerResult {
-        let missing = || ColoniesError::not_found("Failed to get attribute, attribute not found");
-        self.read_index().await?;
-        let id = call.message.text("attributeid");
-        let (parsed, salt) = (id.parse::<jobs::ObjectId>().map_err(|_| missing())?, self.id_salt());
-        let number = jobs::process_of_attribute(&self.handle.store().read(), parsed)
-            .unwrap_or_else(|| parsed.unverified_number(salt));
-        let process = jobs::visible_process(&self.handle.store().read(), number).ok_or_else(missing)?;
-        self.check_member(call.signer, &self.colony_name(process.colony), true)?;
-        let all = self.attributes_of(number).await?;
-        all.iter()
-            .find(|attribute| attribute.attributeid == id)
-            .map(ResponsePayload::json)
-            .ok_or_else(missing)
-    }
+/// Returns the resources that an executor offers. A missing amount is unlimited, but an amount of 0 is not.
+fn offered_resources(call: &SignedCall) -> Result<Resources, ColoniesError> {
+    let amount = |field, parse: fn(&str) -> Result<u64, QuantityError>| match call.message.text(field) {
+        "" => Ok(0),
+        // For the model 0 means unlimited, so the smallest amount stands for none.
+        text => parse(text).map(|amount| amount.max(1)).map_err(|error| ColoniesError::bad_request(error.to_string())),
+    };
+    Ok(Resources {
+        cpu_millis: amount("availablecpu", cpu_millis)?,
+        memory_bytes: amount("availablemem", memory_bytes)?,
+        storage_bytes: 0,
+    })
 }
 
 /// Returns a list field as JSON. An empty list becomes an empty string, which takes no space.
@@ -580,5 +565,10 @@ fn close_error(rejection: &JobsRejection, succeeds: bool) -> Option<ColoniesErro
         JobsRejection::Closed(state) => format!("Tried to set {state} process as {target_state}"),
         _ => return None,
     };
-    Some(ColoniesError::new(500, reason))
+    let status = match rejection {
+        JobsRejection::NoProcess => 500,
+        JobsRejection::Closed(_) => 400,
+        _ => 403,
+    };
+    Some(ColoniesError::new(status, reason))
 }

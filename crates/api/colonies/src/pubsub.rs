@@ -1,7 +1,11 @@
 //! Subscriptions over WebSocket. Each client message is a signed request, and each response is one message.
 //!
-//! A subscription lasts until its timeout, which closes the socket. If this server has lost events, it
-//! rereads the tables, so a client that waits for a process's state does not miss it.
+//! If this server has lost events, it rereads the tables, so a client that waits for a process's state does
+//! not miss it.
+//!
+//! A subscription lasts until its timeout, which drops the connection without a close frame, as Colonies does.
+//! The Python SDK's `wait()` takes any frame as the news that its process has succeeded, so a subscription to
+//! one process also ends in this way if the server cannot continue it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,6 +77,7 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceive
                         subscriptions.spawn(fairness::for_current_client(subscription));
                         continue;
                     }
+                    Err(error) if error.status >= 500 => return,
                     Err(error) => error,
                 },
                 Some(ended) = subscriptions.join_next() => match ended {
@@ -88,13 +93,13 @@ pub(super) async fn serve(shared: Arc<ColoniesState>, mut from: WebSocketReceive
     };
     tokio::select! {
         () = reading => {}
-        () = responding => to.close().await,
+        () = responding => {}
     }
 }
 
 async fn admit(
     shared: &ColoniesState,
-    message: &[u8],
+    message: &Bytes,
     open_subscriptions: usize,
 ) -> Result<SignedCall, ColoniesError> {
     let call = shared.admit(message, &shared.config.bodies.reservation()).await?;
@@ -114,7 +119,10 @@ async fn subscribe(
 ) -> Result<(), SubscriptionEnd> {
     with_accounting(async {
         match call.kind.as_str() {
-            PROCESS_PAYLOAD_TYPE => shared.follow_process(&call, &to).await,
+            PROCESS_PAYLOAD_TYPE => match shared.follow_process(&call, &to).await {
+                Err(SubscriptionEnd::Failed(error)) if error.status >= 500 => Err(SubscriptionEnd::Closed),
+                ended => ended,
+            },
             "subscribeprocessesmsg" => shared.follow_processes(&call, &to).await,
             "subscribechannelmsg" => shared.follow_channel(&call, &to).await,
             other => Err(ColoniesError::new(403, format!("{other:?} is not a subscription type")).into()),
@@ -207,14 +215,14 @@ impl ColoniesState {
 
     /// Sends the process if it is in the requested state, and again each time that it enters that state.
     async fn follow_process(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
-        let missing = || ColoniesError::not_found("Failed to get process, process not found");
+        let missing = ColoniesError::new(403, format!("Invalid process with Id {}", call.message.text("processid")));
         let mut subscription = EventSubscription::new(self, call, self.colony_of_process(call))?;
         let target = requested_state(call)?;
-        let (number, process) = self.authorized_process(call, missing()).await?;
+        let (number, process) = self.authorized_process(call, missing).await?;
         subscription.confirm_colony(process.colony);
         let is_in_state = || {
             let process = jobs::visible_process(&self.handle.store().read(), number);
-            process.map(|process| process.state == target).ok_or_else(missing)
+            process.map(|process| process.state == target).ok_or(SubscriptionEnd::Closed)
         };
         let mut was_sent = is_in_state()?;
         if was_sent {
@@ -246,12 +254,14 @@ impl ColoniesState {
         let (colony, _) = self.check_member(call.signer, &name, true)?;
         subscription.confirm_colony(colony);
         loop {
-            let Some(event) = subscription.next().await? else { continue };
+            let missed = || ColoniesError::new(503, "the subscription has fallen behind and missed processes; subscribe again");
+            let event = subscription.next().await?.ok_or_else(missed)?;
             if let JobsEventKind::ProcessChanged {
-                process, executor_type: event_executor_type, state, ..
+                process, executor_type: event_executor_type, state, is_ready, ..
             } = &event.kind
                 && *event_executor_type == executor_type
                 && *state == target
+                && (*is_ready || target != ProcessState::Waiting)
             {
                 self.send_process(call, *process, to).await?;
             }
@@ -293,7 +303,7 @@ impl ColoniesState {
         let mut sent = 0;
         loop {
             self.check_still_authorized(call, process)?;
-            let entries = self.render_entries(process, channel, after + sent, ENTRIES_MAX).await?;
+            let entries = self.render_entries(process, channel, after + sent, ENTRIES_MAX, super::channels::PAGE_BYTES_MAX).await?;
             if entries.is_empty() {
                 return Ok(sent);
             }

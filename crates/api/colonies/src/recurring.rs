@@ -14,7 +14,6 @@ use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
 use super::listing::ObjectQuery;
 use super::message::name;
-use super::processes::count;
 use super::{ColoniesState, specs};
 
 /// The maximum number of arguments that a generator may collect.
@@ -81,7 +80,10 @@ impl ColoniesState {
             waits_for_previous: cron.waitforprevprocessgraph,
             workflow,
         };
-        let number = self.propose_object_write(call.signer, JobsAction::AddCron(new)).await?;
+        let added = self.propose_object_write(call.signer, JobsAction::AddCron(new)).await;
+        let number = added.map_err(|failure| {
+            failure.into_error_with(|rejection| exists_error(rejection, "Cron", &cron.name, &colony))
+        })?;
         self.cron_response(&colony, number).await
     }
 
@@ -128,11 +130,11 @@ impl ColoniesState {
         &self,
         call: &SignedCall,
         id: &str,
-        missing: &str,
+        missing: ColoniesError,
     ) -> Result<(Name, StoredObject<O>), ColoniesError> {
         self.read_index().await?;
         let stored = self.object_by_id::<O>(call.message.text(id));
-        let stored = stored.ok_or_else(|| ColoniesError::new(500, missing))?;
+        let stored = stored.ok_or(missing)?;
         let colony = self.colony_name(stored.value.colony());
         self.check_member(call.signer, &colony, true)?;
         Ok((colony, stored))
@@ -140,7 +142,7 @@ impl ColoniesState {
 
     pub(super) async fn cron(&self, call: &SignedCall) -> HandlerResult {
         let (colony, cron) =
-            self.authorized_object(call, "cronid", "Failed to get cron, cron is nil").await?;
+            self.authorized_object(call, "cronid", ColoniesError::new(500, "Failed to get cron, cron is nil")).await?;
         Ok(ResponsePayload::json(&self.render_cron(&colony, &cron).await?))
     }
 
@@ -149,17 +151,17 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
-        let query = ObjectQuery { max: count(call)?, ..ObjectQuery::all(number, b"") };
-        for cron in &self.select_objects(query, |_| true).await? {
-            rendered.push(self.render_cron(&colony, cron).await?);
+        for number in self.oldest_objects::<jobs::Cron>(number, call.message.count()?).await? {
+            let Some(cron) = jobs::get(&self.handle.store().read(), number) else { continue };
+            rendered.push(self.render_cron(&colony, &cron).await?);
         }
         Ok(ResponsePayload::json(&rendered))
     }
 
     /// Runs a cron now, unless it is waiting for its previous workflow to finish.
     pub(super) async fn run_cron(&self, call: &SignedCall) -> HandlerResult {
-        let missing = "Failed to run cron, cron is nil";
-        let (colony, cron) = self.authorized_object::<jobs::Cron>(call, "cronid", missing).await?;
+        let missing = || ColoniesError::bad_request("cron not found");
+        let (colony, cron) = self.authorized_object::<jobs::Cron>(call, "cronid", missing()).await?;
         self.reserve_ahead(
             cron.body.map_or(0, |body| body.len as usize) * super::response_budget::COPIES_PER_BODY,
         )?;
@@ -167,7 +169,7 @@ impl ColoniesState {
         let awaited = awaited.and_then(|graph| jobs::get_graph(&self.handle.store().read(), graph));
         if awaited.is_none_or(|graph| graph.is_finished()) {
             let run = self.propose(call.signer, JobsAction::RunCron { cron: cron.number }).await;
-            run.map_err(|failure| failure.into_error_with(|rejection| not_found_error(rejection, missing)))?;
+            run.map_err(|failure| failure.into_error_with(|rejection| matches!(rejection, JobsRejection::NotFound(_)).then(missing)))?;
         }
         self.cron_response(&colony, cron.number).await
     }
@@ -192,7 +194,10 @@ impl ColoniesState {
         self.check_membership(call, &name("colonyname", &generator.colonyname)?).await?;
         let new = new_generator(&generator)?;
         let colony = new.colony.clone();
-        let number = self.propose_object_write(call.signer, JobsAction::AddGenerator(new)).await?;
+        let added = self.propose_object_write(call.signer, JobsAction::AddGenerator(new)).await;
+        let number = added.map_err(|failure| {
+            failure.into_error_with(|rejection| exists_error(rejection, "Generator", &generator.name, &colony))
+        })?;
         let stored = jobs::get(&self.handle.store().read(), number);
         let stored = stored
             .ok_or_else(|| ColoniesError::new(500, "Failed to add generator, addedGenerator is nil"))?;
@@ -222,7 +227,7 @@ impl ColoniesState {
     }
 
     pub(super) async fn generator(&self, call: &SignedCall) -> HandlerResult {
-        let missing = "Failed to get generator, generator is nil";
+        let missing = ColoniesError::new(500, "Failed to get generator, generator is nil");
         let (colony, generator) = self.authorized_object(call, "generatorid", missing).await?;
         Ok(ResponsePayload::json(&self.render_generator(&colony, &generator).await?))
     }
@@ -245,15 +250,15 @@ impl ColoniesState {
         self.read_index().await?;
         let (number, _) = self.check_member(call.signer, &colony, true)?;
         let mut rendered = Vec::new();
-        let query = ObjectQuery { max: count(call)?, ..ObjectQuery::all(number, b"") };
-        for generator in &self.select_objects(query, |_| true).await? {
-            rendered.push(self.render_generator(&colony, generator).await?);
+        for number in self.oldest_objects::<jobs::Generator>(number, call.message.count()?).await? {
+            let Some(generator) = jobs::get(&self.handle.store().read(), number) else { continue };
+            rendered.push(self.render_generator(&colony, &generator).await?);
         }
         Ok(ResponsePayload::json(&rendered))
     }
 
     async fn check_argument(&self, call: &SignedCall, bytes: usize) -> Result<(), ColoniesError> {
-        let missing = "Failed to increment generator, generator is nil";
+        let missing = ColoniesError::new(500, "Failed to increment generator, generator is nil");
         let (_, stored) = self.authorized_object::<jobs::Generator>(call, "generatorid", missing).await?;
         let trigger = stored.value.trigger.max(1);
         let bytes_max = argument_bytes_max(trigger);
@@ -298,6 +303,11 @@ impl ColoniesState {
 /// Returns the size up to which `trigger` arguments, each with a separator, fit in the input of one workflow.
 fn argument_bytes_max(trigger: u32) -> usize {
     (jobs::START_INPUT_BYTES_MAX / trigger.max(1) as usize).saturating_sub(1)
+}
+
+fn exists_error(rejection: &JobsRejection, kind: &str, name: &str, colony: &Name) -> Option<ColoniesError> {
+    matches!(rejection, JobsRejection::Exists(_))
+        .then(|| ColoniesError::bad_request(format!("{kind} with name <{name}> in Colony <{colony}> already exists")))
 }
 
 fn not_found_error(rejection: &JobsRejection, message: &str) -> Option<ColoniesError> {

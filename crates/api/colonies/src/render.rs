@@ -8,7 +8,7 @@ use quorate_colonies_wire::objects::{
     Attribute, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph, attribute_type,
 };
 use quorate_models::jobs::{
-    self, Executor, GraphBody, Identity, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome,
+    self, GraphBody, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome,
     ProcessState, Salt, StartInput,
 };
 use quorate_store::{BodyLocation, Tables};
@@ -22,7 +22,7 @@ use super::response_budget::COPIES_PER_BODY;
 const EMPTY_ARRAY: &str = "[]";
 /// The number of a workflow's processes that are read under one lock. A submitted workflow has fewer.
 const NODES_PER_PAGE: usize = 1024;
-/// A closed process is rendered without its parents' outputs if they exceed this fraction of the response
+/// A process that is not running is rendered without its parents' outputs if they exceed this fraction of the response
 /// budget. Otherwise neither the process nor any list that contains it could be read.
 const CLOSED_INPUT_BUDGET_DIVISOR: usize = 4;
 
@@ -58,9 +58,8 @@ struct ProcessJson<'a> {
 struct ProcessSnapshot {
     process: Process,
     body: BodyLocation,
-    outcome: Option<BodyLocation>,
+    outcomes: Vec<BodyLocation>,
     start_input: Option<BodyLocation>,
-    executor: Option<Identity>,
     attributes: Vec<(u8, String, BodyLocation)>,
     parents: Vec<ObjectNumber>,
     children: Vec<ObjectNumber>,
@@ -75,21 +74,21 @@ impl ProcessSnapshot {
             Some(_) => jobs::parents_and_children(tables, number),
             None => (Vec::new(), Vec::new()),
         };
-        let mut parent_outcomes = match process.state {
-            ProcessState::Waiting => Vec::new(),
-            _ => parents.iter().filter_map(|parent| jobs::outcome(tables, *parent)).collect(),
+        // A process receives its input when it is first assigned.
+        let mut parent_outcomes = if process.last_assignee.is_some() || process.started > 0 {
+            parents.iter().filter_map(|parent| jobs::outcome(tables, *parent)).collect()
+        } else {
+            Vec::new()
         };
         let input_bytes: u64 = parent_outcomes.iter().map(|body: &BodyLocation| u64::from(body.len)).sum();
-        if process.state.is_closed() && input_bytes > closed_input_bytes_max as u64 {
+        if process.state != ProcessState::Running && input_bytes > closed_input_bytes_max as u64 {
             parent_outcomes.clear();
         }
         Some(Self {
             body,
-            outcome: jobs::outcome(tables, number),
+            outcomes: jobs::outcomes(tables, number),
             start_input: jobs::start_input(tables, &process),
-            executor: process
-                .executor
-                .and_then(|executor| Some(jobs::get::<Executor>(tables, executor)?.value.id)),
+            
             attributes: jobs::attributes(tables, number),
             parents,
             children,
@@ -147,8 +146,8 @@ impl ColoniesState {
         let input = jobs::concat_json_arrays(inputs.iter().map(String::as_str));
         drop(inputs);
         let (mut out, mut errors) = (String::new(), String::new());
-        if let Some(location) = snapshot.outcome {
-            match ProcessOutcome::decode(&self.load(location).await?) {
+        for location in &snapshot.outcomes {
+            match ProcessOutcome::decode(&self.load(*location).await?) {
                 ProcessOutcome::Success { output: text } => out = text,
                 ProcessOutcome::Failure { errors: text } => errors = text,
             }
@@ -161,7 +160,7 @@ impl ColoniesState {
             processid: self.object_id(number),
             initiatorid: submitted.initiator.to_string(),
             initiatorname: submitted.initiator_name.as_str(),
-            assignedexecutorid: snapshot.executor.map(|executor| executor.to_string()).unwrap_or_default(),
+            assignedexecutorid: process.executor.and(process.last_assignee).map(|id| id.to_string()).unwrap_or_default(),
             isassigned: process.executor.is_some(),
             state: process.state as i64,
             prioritytime: process.priority_time,
@@ -267,28 +266,29 @@ impl ColoniesState {
         number: ObjectNumber,
     ) -> Result<Option<ProcessGraph>, ColoniesError> {
         let _pin = self.handle.store().pin();
+        let size = jobs::graph_size(&self.handle.store().read(), number);
+        self.reserve_parts(size).await?;
         let (graph, body, numbers) = {
             let tables = self.handle.store().read();
             let Some((graph, body)) = jobs::graph_and_body(&tables, number) else { return Ok(None) };
             (graph, body, jobs::members_of_graph(&tables, number))
         };
-        self.reserve_parts(numbers.len()).await?;
         let mut members = Vec::with_capacity(numbers.len());
         for page in numbers.chunks(NODES_PER_PAGE) {
-            let nodes = DiagramNode::read(&self.handle.store().read(), page);
-            self.reserve_parts(nodes.iter().map(|node| node.children.len()).sum()).await?;
-            members.extend(nodes);
+            let edge_ends: usize = {
+                let tables = self.handle.store().read();
+                page.iter().map(|member| jobs::edge_count(&tables, *member)).sum()
+            };
+            self.reserve_parts(edge_ends.div_ceil(2)).await?;
+            members.extend(DiagramNode::read(&self.handle.store().read(), page));
             tokio::task::coop::consume_budget().await;
         }
         let initiator = GraphBody::decode(&self.load(body).await?);
-        let mut nodes = HashMap::new();
-        for mut member in members.clone() {
-            let submitted = ProcessBody::decode(&self.load_uncounted(member.body).await?);
-            member.label = node_name(&submitted.spec);
+        for member in &mut members {
+            member.label = node_name(&ProcessBody::decode(&self.load_temporarily(member.body).await?).spec);
             self.reserve_bytes(member.label.len().saturating_sub(jobs::NAME_BYTES_MAX) * COPIES_PER_BODY)?;
-            nodes.insert(member.number, member);
         }
-        Ok(Some(lay_out(self, colony, number, &graph, &initiator, &members, &nodes)))
+        Ok(Some(lay_out(self, colony, number, &graph, &initiator, &members)))
     }
 }
 
@@ -320,7 +320,6 @@ fn node_name(spec: &str) -> String {
 }
 
 /// A process in the diagram of its workflow.
-#[derive(Clone)]
 struct DiagramNode {
     number: ObjectNumber,
     state: ProcessState,
@@ -363,8 +362,8 @@ fn lay_out(
     graph: &jobs::ProcessGraph,
     initiator: &GraphBody,
     members: &[DiagramNode],
-    nodes: &HashMap<ObjectNumber, DiagramNode>,
-) -> ProcessGraph {
+    ) -> ProcessGraph {
+    let nodes: HashMap<ObjectNumber, &DiagramNode> = members.iter().map(|node| (node.number, node)).collect();
     let ids: HashMap<ObjectNumber, String> =
         nodes.keys().map(|number| (*number, shared.object_id(*number))).collect();
     let id = |number: &ObjectNumber| ids.get(number).cloned().unwrap_or_else(|| shared.object_id(*number));
@@ -374,7 +373,7 @@ fn lay_out(
     let mut seen = HashMap::new();
     let mut open: Vec<(ObjectNumber, usize)> = roots.iter().rev().map(|root| (*root, 0)).collect();
     while let Some((number, depth)) = open.pop() {
-        let Some(node) = nodes.get(&number).filter(|_| seen.insert(number, depth).is_none()) else {
+        let Some(node) = nodes.get(&number).copied().filter(|_| seen.insert(number, depth).is_none()) else {
             continue;
         };
         if rows.len() <= depth {

@@ -9,7 +9,7 @@ use quorate_colonies_wire::{SignatureError, recover};
 /// The cache is cleared when it reaches this many entries.
 const ENTRIES_MAX: usize = 4096;
 /// Longer payloads are not cached.
-const PAYLOAD_BYTES_MAX: usize = 512;
+pub(super) const PAYLOAD_BYTES_MAX: usize = 512;
 
 /// A cache from signature to payload and signer.
 #[derive(Default)]

@@ -28,12 +28,9 @@ fn check_count(subject: &str, count: usize, items: &str, max: usize) -> Result<(
     Err(ColoniesError::bad_request(format!("the {subject} has {count} {items}; the limit is {max}")))
 }
 
-/// Normalizes a time limit in seconds, treating 0 or less as unlimited (-1).
-fn seconds(secs: &mut i64) -> i32 {
-    if *secs <= 0 {
-        *secs = -1;
-    }
-    i32::try_from(*secs).unwrap_or(i32::MAX)
+/// Converts a time limit in seconds, treating 0 or less as unlimited (-1).
+fn seconds(secs: i64) -> i32 {
+    if secs <= 0 { -1 } else { i32::try_from(secs).unwrap_or(i32::MAX) }
 }
 
 /// Converts a function specification to a job. The stored specification is normalized in the same way as the
@@ -55,11 +52,15 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, ColoniesError> {
     conditions.cpu = cpu_text(needs.cpu_millis);
     conditions.mem = memory_text(needs.memory_bytes);
     conditions.storage = memory_text(needs.storage_bytes);
+    conditions.gpu.mem = memory_text(memory_bytes(&conditions.gpu.mem).map_err(invalid)?);
     let names = |field: &str, texts: &[String]| -> Result<Vec<Name>, ColoniesError> {
         texts.iter().map(|text| name(field, text)).collect()
     };
-    let any = conditions.executornames.iter().any(|name| name == "*");
-    let mut executors = if any { Vec::new() } else { names("executornames", &conditions.executornames)? };
+    // The wildcard counts only if it is the sole name.
+    if conditions.executornames == ["*"] {
+        conditions.executornames.clear();
+    }
+    let mut executors = names("executornames", &conditions.executornames)?;
     executors.sort_unstable();
     executors.dedup();
     check_count("function", executors.len(), "executor names", EXECUTOR_NAMES_MAX / 10)?;
@@ -69,9 +70,12 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, ColoniesError> {
         function: name("funcname", &spec.funcname)?,
         needs,
     };
+    if spec.maxexectime == 0 {
+        spec.maxexectime = -1;
+    }
     let limits = ProcessLimits {
-        wait_secs: seconds(&mut spec.maxwaittime),
-        run_secs: seconds(&mut spec.maxexectime),
+        wait_secs: seconds(spec.maxwaittime),
+        run_secs: seconds(spec.maxexectime),
         retries: i32::try_from(spec.maxretries).unwrap_or(if spec.maxretries < 0 { -1 } else { i32::MAX }),
     };
     Ok(JobSpec {
@@ -86,17 +90,18 @@ pub(super) fn job(mut spec: FunctionSpec) -> Result<JobSpec, ColoniesError> {
     })
 }
 
-/// Converts a workflow to jobs, each with the indexes of its parents.
-pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, ColoniesError> {
+/// Converts a workflow to jobs, each with the indexes of its parents. `node_status` is the status for an error
+/// in the names of the nodes, which Colonies reports differently for different requests.
+pub(super) fn jobs(workflow: WorkflowSpec, node_status: u16) -> Result<Vec<JobSpec>, ColoniesError> {
     let WorkflowSpec { colonyname, functionspecs } = workflow;
     check_count("workflow", functionspecs.len(), "functions", GRAPH_PROCESSES_MAX)?;
     let mut indexes = HashMap::new();
     for (index, spec) in functionspecs.iter().enumerate() {
         if spec.nodename.is_empty() {
-            return Err(ColoniesError::bad_request("Nodename is missing, check function spec for errors"));
+            return Err(ColoniesError::new(node_status, "Nodename is missing, check function spec for errors"));
         }
         if indexes.insert(spec.nodename.clone(), index as u32).is_some() {
-            return Err(ColoniesError::bad_request(format!("Duplicate nodename: {}", spec.nodename)));
+            return Err(ColoniesError::new(node_status, format!("Duplicate nodename: {}", spec.nodename)));
         }
     }
     let unknown = "Failed to submit workflow, invalid dependencies, are you depending on a nodename that does not exits?";
@@ -105,7 +110,7 @@ pub(super) fn jobs(workflow: WorkflowSpec) -> Result<Vec<JobSpec>, ColoniesError
         spec.conditions.colonyname.clone_from(&colonyname);
         let parents: Option<Vec<u32>> =
             spec.conditions.dependencies.iter().map(|parent| indexes.get(parent).copied()).collect();
-        let parents = dedup_parents(parents.ok_or_else(|| ColoniesError::bad_request(unknown))?);
+        let parents = dedup_parents(parents.ok_or_else(|| ColoniesError::new(node_status, unknown))?);
         jobs.push(JobSpec { parents, ..job(spec)? });
     }
     check_count(
@@ -169,7 +174,7 @@ pub(super) fn workflow_template(text: &str, colony: &Name) -> Result<WorkflowTem
     if workflow.functionspecs.is_empty() {
         return Err(ColoniesError::bad_request("the workflow specification has no functions"));
     }
-    Ok(WorkflowTemplate { spec: text.to_owned(), jobs: jobs(workflow)? })
+    Ok(WorkflowTemplate { spec: text.to_owned(), jobs: jobs(workflow, 400)? })
 }
 
 #[cfg(test)]
@@ -187,8 +192,8 @@ mod tests {
 
     #[test]
     fn invalid_workflows_are_rejected() {
-        let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])]))
-            .expect("the workflow is valid");
+        let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])]), 400)
+.expect("the workflow is valid");
         assert_eq!(
             converted.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
             [vec![1, 2], vec![], vec![1]]
@@ -200,7 +205,7 @@ mod tests {
             (&[("a", &[]), ("a", &[])], "Duplicate nodename: a"),
             (&[("", &[])], "Nodename is missing"),
         ] {
-            let error = jobs(workflow(nodes)).expect_err(expected);
+            let error = jobs(workflow(nodes), 400).expect_err(expected);
             assert!(error.status == 400 && error.message.contains(expected), "{error:?}");
         }
     }
@@ -223,7 +228,7 @@ mod tests {
         let names: Vec<&str> = names[..450].iter().map(String::as_str).collect();
         let dense: Vec<_> = names.iter().enumerate().map(|(index, name)| (*name, &names[..index])).collect();
         assert!(
-            jobs(workflow(&dense))
+            jobs(workflow(&dense), 400)
                 .expect_err("the workflow has too many dependencies")
                 .message
                 .contains("101025 dependencies")

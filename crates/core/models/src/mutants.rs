@@ -51,6 +51,8 @@ pub enum Mutant {
     AssignTwice,
     /// A process in a workflow does not wait for its parents.
     RunBeforeParents,
+    /// The running processes of a failed workflow continue, and can be assigned again.
+    SpareRunningSteps,
     /// A failed process is never written to the history.
     LeaveOutOfHistory,
     /// A staged command takes effect even if chunks are missing.

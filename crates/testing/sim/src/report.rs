@@ -75,6 +75,7 @@ mod planted {
         ("run-for-ever", Mutant::Models(Models::RunForEver)),
         ("assign-twice", Mutant::Models(Models::AssignTwice)),
         ("run-before-parents", Mutant::Models(Models::RunBeforeParents)),
+        ("spare-running-steps", Mutant::Models(Models::SpareRunningSteps)),
         ("leave-out-of-history", Mutant::Models(Models::LeaveOutOfHistory)),
         ("ignore-missing-chunks", Mutant::Models(Models::IgnoreMissingChunks)),
         ("forget-staged-at-start", Mutant::Models(Models::ForgetStagedAtStart)),

@@ -6,7 +6,7 @@ use quorate_store::Tables;
 
 use super::ids::{Identity, ObjectNumber};
 use super::object_rows::{Colony, Executor, ExecutorState, User};
-use super::objects::{StoredObject, find, get};
+use super::objects::{ObjectKind, StoredObject, find, get};
 use super::query::meta;
 use super::rows::Name;
 use super::tables::{JOBS_IDENTITIES, JOBS_OBJECTS};
@@ -73,8 +73,15 @@ pub fn check_colony_owner(
     if stored.value.id == identity { Ok(stored) } else { Err(AccessDenied::NotColonyOwner) }
 }
 
-pub(super) fn identity_key(identity: Identity, colony: ObjectNumber) -> Vec<u8> {
-    [&identity.0[..], &colony.key()].concat()
+/// Returns the key of an executor or a user. One identity can be both, as in Colonies' tutorials.
+pub(super) fn identity_key(kind: ObjectKind, identity: Identity, colony: ObjectNumber) -> Vec<u8> {
+    [&identity.0[..], &colony.key(), &[kind as u8]].concat()
+}
+
+/// Returns whether an identity is a member or the owner of a colony.
+#[must_use]
+pub fn is_in_colony(tables: &Tables, colony: &StoredObject<Colony>, identity: Identity) -> bool {
+    colony.value.id == identity || check_member_of(tables, colony, identity, false).is_ok()
 }
 
 /// Returns the colony and its member with the identity `identity`. If `require_approved` is set, an executor
@@ -96,15 +103,17 @@ pub(super) fn check_member_of(
     identity: Identity,
     require_approved: bool,
 ) -> Result<ColonyMember, AccessDenied> {
-    let entry = tables.get(JOBS_IDENTITIES, &identity_key(identity, colony.number));
-    let number = entry.map(|entry| ObjectNumber::from_key(entry.row));
-    if let Some(executor) = number.and_then(|number| get::<Executor>(tables, number)) {
-        return if require_approved && executor.value.state != ExecutorState::Approved {
-            Err(AccessDenied::NotApproved(identity))
-        } else {
-            Ok(ColonyMember::Executor(executor))
-        };
-    }
-    let user = number.and_then(|number| get::<User>(tables, number));
-    user.map(ColonyMember::User).ok_or_else(|| AccessDenied::NotMember(colony.value.name.clone()))
+    let number = |kind| {
+        let entry = tables.get(JOBS_IDENTITIES, &identity_key(kind, identity, colony.number));
+        entry.map(|entry| ObjectNumber::from_key(entry.row))
+    };
+    let denied = match number(ObjectKind::Executor).and_then(|number| get::<Executor>(tables, number)) {
+        Some(executor) if !require_approved || executor.value.state == ExecutorState::Approved => {
+            return Ok(ColonyMember::Executor(executor));
+        }
+        Some(_) => AccessDenied::NotApproved(identity),
+        None => AccessDenied::NotMember(colony.value.name.clone()),
+    };
+    let user = number(ObjectKind::User).and_then(|number| get::<User>(tables, number));
+    user.map(ColonyMember::User).ok_or(denied)
 }

@@ -103,9 +103,11 @@ fn start_reconciliation(
         time_ns: context.now(),
         author: context.sender,
     };
-    trim_history(context, colony, number);
-    let entry = numbering::next_number(context);
-    objects::add(context.tables, entry, &change, new.change.0.as_bytes());
+    if let Some(document) = &new.change {
+        trim_history(context, colony, number);
+        let entry = numbering::next_number(context);
+        objects::add(context.tables, entry, &change, document.0.as_bytes());
+    }
     if let Some(cron) = &new.cron
         && objects::count_with_prefix(context.tables, ObjectKind::Cron, colony, &cron.name.key()) == 0
     {

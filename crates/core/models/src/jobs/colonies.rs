@@ -48,13 +48,25 @@ pub(super) fn add_object<O: NamedObject>(
     object: &O,
     body: &[u8],
 ) -> Result<ObjectNumber, ActionStop> {
-    // Kinds that allow duplicate names end their key with the object's number, so they never match here.
+    // The kinds whose key ends with the object's number never match here.
     if objects::find::<O>(context.tables, object.colony(), &object.key(ObjectNumber(0))).is_some() {
         return Err(JobsRejection::Exists(O::KIND).into());
     }
     let number = numbering::next_number(context);
     objects::add(context.tables, number, object, body);
     Ok(number)
+}
+
+/// Rejects the name of an existing cron or generator. Their keys end with their number, so [`add_object`]
+/// cannot detect this.
+pub(super) fn check_name_is_free(
+    tables: &Tables,
+    kind: ObjectKind,
+    colony: ObjectNumber,
+    name: &Name,
+) -> Result<(), JobsRejection> {
+    let is_free = objects::count_with_prefix(tables, kind, colony, &name.key()) == 0;
+    if is_free { Ok(()) } else { Err(JobsRejection::Exists(kind)) }
 }
 
 pub(super) fn find_by_name<O: NamedObject>(
@@ -83,19 +95,20 @@ pub(super) fn change_colony(
     Ok(JobsResult::Stored(colony.number))
 }
 
-/// Registers `id` as the identity of the colony member `number`. An identity belongs to at most one member of
-/// a colony.
+/// Registers `id` as the identity of the colony member `number`. An identity belongs to at most one executor
+/// and one user of a colony.
 pub(super) fn register_identity(
     tables: &mut Tables,
+    kind: ObjectKind,
     id: Identity,
     colony: ObjectNumber,
     number: ObjectNumber,
 ) {
-    tables.put(JOBS_IDENTITIES, &access::identity_key(id, colony), &number.key(), None);
+    tables.put(JOBS_IDENTITIES, &access::identity_key(kind, id, colony), &number.key(), None);
 }
 
-pub(super) fn is_member(tables: &Tables, id: Identity, colony: ObjectNumber) -> bool {
-    tables.get(JOBS_IDENTITIES, &access::identity_key(id, colony)).is_some()
+pub(super) fn is_member(tables: &Tables, kind: ObjectKind, id: Identity, colony: ObjectNumber) -> bool {
+    tables.get(JOBS_IDENTITIES, &access::identity_key(kind, id, colony)).is_some()
 }
 
 pub(super) fn add_user(
@@ -105,18 +118,18 @@ pub(super) fn add_user(
     document: &JsonDocument,
 ) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
-    if is_member(context.tables, user.id, colony) {
+    if is_member(context.tables, ObjectKind::User, user.id, colony) {
         return Err(JobsRejection::Exists(ObjectKind::User).into());
     }
     let number = add_object(context, &User { colony, ..user.clone() }, document.0.as_bytes())?;
-    register_identity(context.tables, user.id, colony, number);
+    register_identity(context.tables, ObjectKind::User, user.id, colony, number);
     Ok(JobsResult::Stored(number))
 }
 
 pub(super) fn remove_user(context: &mut ApplyContext<'_>, colony: &Name, name: &Name) -> ActionResult {
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let user = find_by_name::<User>(context.tables, colony, name)?;
-    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(user.value.id, colony));
+    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::User, user.value.id, colony));
     objects::remove(context.tables, &user);
     Ok(JobsResult::Done)
 }
@@ -127,12 +140,11 @@ pub(super) fn change_member_identity(
     to: Identity,
 ) -> ActionResult {
     let (colony, member) = access::check_member(context.tables, colony, context.sender, false)?;
-    if to != context.sender && is_member(context.tables, to, colony.number) {
-        let kind =
-            if matches!(member, ColonyMember::User(_)) { ObjectKind::User } else { ObjectKind::Executor };
+    let kind = if matches!(member, ColonyMember::User(_)) { ObjectKind::User } else { ObjectKind::Executor };
+    if to != context.sender && is_member(context.tables, kind, to, colony.number) {
         return Err(JobsRejection::Exists(kind).into());
     }
-    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(context.sender, colony.number));
+    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(kind, context.sender, colony.number));
     let number = match member {
         ColonyMember::Executor(stored) => {
             objects::update(context.tables, stored.number, &Executor { id: to, ..stored.value });
@@ -143,7 +155,7 @@ pub(super) fn change_member_identity(
             stored.number
         }
     };
-    register_identity(context.tables, to, colony.number, number);
+    register_identity(context.tables, kind, to, colony.number, number);
     Ok(JobsResult::Done)
 }
 

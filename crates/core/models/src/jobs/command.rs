@@ -36,7 +36,7 @@ pub struct JobsSettings {
     pub stale_after_secs: u32,
     /// Whether an executor may be added under the name of an existing one, replacing it.
     pub may_reregister: bool,
-    /// How long closed processes and workflows are retained. 0 means forever.
+    /// How long logs and successful processes and workflows are retained. 0 means forever.
     pub retention_secs: u32,
     /// The number of closed processes retained per colony for each final state (successful, failed,
     /// cancelled). 0 means unlimited.
@@ -154,8 +154,8 @@ pub struct NewBlueprint {
     pub colony: Name,
     pub blueprint: Blueprint,
     pub document: JsonDocument,
-    /// The entry for the blueprint's history.
-    pub change: JsonDocument,
+    /// The entry for the blueprint's history. A forced reconciliation has none.
+    pub change: Option<JsonDocument>,
     /// The reconciliation cron. It is created unless a cron with that name exists.
     pub cron: Option<NewCron>,
     /// The job that reconciles the blueprint immediately.

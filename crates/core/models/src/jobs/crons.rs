@@ -21,7 +21,7 @@ use super::result::JobsResult;
 use super::rows::{self, Name};
 use super::tables::JOBS_OUTCOMES;
 use super::workflows::{self, WorkflowStart};
-use super::{access, numbering};
+use super::{access, colonies, numbering};
 use crate::mutants::planted;
 
 /// The time that a colony's crons wait for each unit of work that they have done. It limits one colony to a
@@ -54,6 +54,7 @@ pub(super) fn on_workflow_finished(context: &mut ApplyContext<'_>, cron: ObjectN
 
 pub(super) fn add_cron(context: &mut ApplyContext<'_>, new: &NewCron) -> ActionResult {
     let (colony, member) = access::check_member(context.tables, &new.colony, context.sender, true)?;
+    colonies::check_name_is_free(context.tables, ObjectKind::Cron, colony.number, &new.name)?;
     let creator_name = member.name().clone();
     Ok(JobsResult::Stored(create_cron(context, colony.number, new, creator_name)))
 }

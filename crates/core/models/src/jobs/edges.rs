@@ -103,14 +103,14 @@ impl EdgeList {
         }
     }
 
-    /// Redirects all edges that lead to `before`.
+    /// Removes the edge to `before` and appends one to `after`. A list has at most one edge to a target.
     pub fn replace(self, tables: &mut Tables, before: ObjectNumber, after: ObjectNumber) {
-        for row_index in 0..self.row_count(tables) {
-            let mut row = self.read_row(tables, row_index);
-            if row.contains(&before) {
-                row.iter_mut().filter(|to| **to == before).for_each(|to| *to = after);
-                self.write_row(tables, row_index, &row);
-            }
+        let mut targets = self.read(tables, usize::MAX);
+        let Some(index) = targets.iter().position(|to| *to == before) else { return };
+        targets.remove(index);
+        targets.push(after);
+        for (row_index, row) in targets.chunks(EDGES_PER_ROW).enumerate().skip(index / EDGES_PER_ROW) {
+            self.write_row(tables, row_index, row);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Registration, approval and removal of executors, and the reports that they send about themselves.
 
 use super::access::{self, ColonyMember};
-use super::apply_context::{ActionResult, ActionStop, ApplyContext, StepResult};
+use super::apply_context::{ActionResult, ApplyContext, StepResult};
 use super::command::JsonDocument;
 use super::ids::ObjectNumber;
 use super::indexes::listed_number;
@@ -13,7 +13,7 @@ use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::tables::{JOBS_IDENTITIES, JOBS_OBJECTS, JOBS_RUNNING};
 use super::tasks::Task;
-use super::{colonies, lifecycle};
+use super::{colonies, lifecycle, numbering};
 
 pub(super) fn add_executor(
     context: &mut ApplyContext<'_>,
@@ -26,24 +26,32 @@ pub(super) fn add_executor(
     if before.is_some() && !context.meta.settings.may_reregister {
         return Err(JobsRejection::Exists(ObjectKind::Executor).into());
     }
-    let has_same_identity = before.as_ref().is_some_and(|before| before.value.id == executor.id);
-    if colonies::is_member(context.tables, executor.id, colony) && !has_same_identity {
+    let has_same_identity = before.as_ref().is_some_and(|before| {
+        before.value.id == executor.id && before.value.state != ExecutorState::Unregistered
+    });
+    if colonies::is_member(context.tables, ObjectKind::Executor, executor.id, colony) && !has_same_identity {
         return Err(JobsRejection::Exists(ObjectKind::Executor).into());
     }
-    if let Some(before) = before {
-        unregister(context, &before);
-        objects::remove(context.tables, &before);
-    }
+    // An executor that registers again keeps its number, by which its logs refer to it.
+    let number = match before {
+        Some(before) => {
+            unregister(context, &before);
+            before.number
+        }
+        None => numbering::next_number(context),
+    };
+    // A task may still be releasing the processes of the earlier registration.
+    let running = objects::get::<Executor>(context.tables, number).map_or(0, |before| before.value.running);
     let new = Executor {
         colony,
         state: ExecutorState::Pending,
         commissioned: context.now(),
         last_seen: 0,
-        running: 0,
+        running,
         ..executor.clone()
     };
-    let number = colonies::add_object(context, &new, document.0.as_bytes())?;
-    colonies::register_identity(context.tables, executor.id, colony, number);
+    objects::add(context.tables, number, &new, document.0.as_bytes());
+    colonies::register_identity(context.tables, ObjectKind::Executor, executor.id, colony, number);
     Ok(JobsResult::Stored(number))
 }
 
@@ -56,7 +64,11 @@ pub(super) fn set_executor_approval(
     let colony = access::check_colony_owner(context.tables, colony, context.sender)?.number;
     let executor = colonies::find_by_name::<Executor>(context.tables, colony, name)?;
     if executor.value.state == ExecutorState::Unregistered {
-        return Err(ActionStop::not_found(ObjectKind::Executor));
+        // This brings back an executor that was removed or became stale.
+        if colonies::is_member(context.tables, ObjectKind::Executor, executor.value.id, colony) {
+            return Err(JobsRejection::Exists(ObjectKind::Executor).into());
+        }
+        colonies::register_identity(context.tables, ObjectKind::Executor, executor.value.id, colony, executor.number);
     }
     let state = if approved { ExecutorState::Approved } else { ExecutorState::Rejected };
     objects::update(context.tables, executor.number, &Executor { state, ..executor.value });
@@ -91,11 +103,15 @@ pub(super) fn store_executor_report(
 /// Removes an executor from its colony, requeues its running processes and removes its functions.
 pub(super) fn unregister(context: &mut ApplyContext<'_>, executor: &StoredObject<Executor>) {
     let colony = executor.value.colony;
-    context.tables.remove(JOBS_IDENTITIES, &access::identity_key(executor.value.id, colony));
-    let unregistered = Executor { state: ExecutorState::Unregistered, running: 0, ..executor.value.clone() };
+    // The identity of an unregistered executor may belong to another one by now.
+    if executor.value.state != ExecutorState::Unregistered {
+        let key = access::identity_key(ObjectKind::Executor, executor.value.id, colony);
+        context.tables.remove(JOBS_IDENTITIES, &key);
+    }
+    let unregistered = Executor { state: ExecutorState::Unregistered, ..executor.value.clone() };
     objects::update(context.tables, executor.number, &unregistered);
     ObjectRemoval::start(context, ObjectKind::Function, colony, &executor.value.name.key());
-    Task::ReleaseProcesses { executor: executor.number, started_through: u64::MAX, is_timeout: false }
+    Task::ReleaseProcesses { executor: executor.number, started_through: context.now(), is_timeout: false }
         .start(context, colony);
 }
 

@@ -17,7 +17,7 @@ use super::result::JobsResult;
 use super::tables::JOBS_PACKED;
 use super::tasks::Task;
 use super::workflows::{self, WorkflowStart};
-use super::{access, expiry, numbering, rows};
+use super::{access, colonies, expiry, numbering, rows};
 
 /// The maximum number of arguments that a generator passes to one workflow.
 pub const GENERATOR_ARGUMENTS_MAX: usize = 10_000;
@@ -30,6 +30,7 @@ fn argument_key(generator: ObjectNumber, number: ObjectNumber) -> Vec<u8> {
 
 pub(super) fn add_generator(context: &mut ApplyContext<'_>, new: &NewGenerator) -> ActionResult {
     let (colony, member) = access::check_member(context.tables, &new.colony, context.sender, true)?;
+    colonies::check_name_is_free(context.tables, ObjectKind::Generator, colony.number, &new.name)?;
     let generator = Generator {
         colony: colony.number,
         name: new.name.clone(),

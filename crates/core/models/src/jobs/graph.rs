@@ -18,6 +18,10 @@ pub struct ProcessGraph {
     pub counts: [u32; 5],
     /// The cron that started the workflow.
     pub cron: Option<ObjectNumber>,
+    /// When the workflow entered its current state.
+    pub entered_state: u64,
+    /// The state in which all open processes end, once the workflow is cancelled or cannot continue.
+    pub aborted_as: Option<ProcessState>,
 }
 
 /// The body of a workflow.
@@ -62,9 +66,10 @@ impl ProcessGraph {
     pub fn state(&self) -> ProcessState {
         let [waiting, running, successful, failed, cancelled] = self.counts;
         match () {
+            () if self.aborted_as == Some(ProcessState::Cancelled) => ProcessState::Cancelled,
             () if failed > 0 => ProcessState::Failed,
             () if cancelled > 0 => ProcessState::Cancelled,
-            () if running > 0 || (successful > 0 && waiting > 0) => ProcessState::Running,
+            () if running > 0 || (waiting > 0 && (successful > 0 || self.started > 0)) => ProcessState::Running,
             () if waiting > 0 => ProcessState::Waiting,
             () => ProcessState::Successful,
         }

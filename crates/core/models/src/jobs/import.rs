@@ -256,17 +256,17 @@ fn import_object(
     colonies::add_object(context, row, document.0.as_bytes()).ok()
 }
 
-fn import_member(
+fn import_member<O: NamedObject>(
     context: &mut ApplyContext<'_>,
     id: Identity,
-    row: &impl NamedObject,
+    row: &O,
     document: &JsonDocument,
 ) -> Option<ObjectNumber> {
-    if colonies::is_member(context.tables, id, row.colony()) {
+    if colonies::is_member(context.tables, O::KIND, id, row.colony()) {
         return None;
     }
     let number = import_object(context, row, document)?;
-    colonies::register_identity(context.tables, id, row.colony(), number);
+    colonies::register_identity(context.tables, O::KIND, id, row.colony(), number);
     Some(number)
 }
 
@@ -307,8 +307,8 @@ fn import_process(
     let number = lifecycle::create_with(context, colony, &imported.job, &initiator, &origin, |new| {
         let priority_time = priority_time(submitted, imported.job.priority);
         let waiting = Process { state, submitted, priority_time, retries: imported.retries, ..new };
-        let executor = executor.map(|stored| stored.number);
-        let running = Process { queued: submitted, started, executor, ..waiting.clone() };
+        let (executor, last_assignee) = executor.map(|stored| (stored.number, stored.value.id)).unzip();
+        let running = Process { queued: submitted, started, executor, last_assignee, ..waiting.clone() };
         match state {
             ProcessState::Waiting => waiting,
             ProcessState::Running => {
@@ -359,7 +359,7 @@ fn import_graph(
     }
     workflows::connect_all(context, graph, members.iter().map(|(_, imported)| &imported.job), &numbers);
     let before = get_graph(context.tables, graph)?;
-    let ended = if before.is_finished() { times.ended } else { 0 };
+    let ended = if before.state().is_closed() { times.ended } else { 0 };
     indexes::update_graph(
         context.tables,
         graph,

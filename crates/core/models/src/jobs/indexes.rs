@@ -205,10 +205,26 @@ fn update_graph_counts(
             backlog::add_to_backlog(context, HistoryItem::Graph(number));
         }
     }
-    update_graph(context.tables, number, Some(&old), Some(&new));
+    change_graph(context, number, &old, new.clone());
     if let Some(cron) = new.cron.filter(|_| new.is_finished() && !old.is_finished()) {
         crons::on_workflow_finished(context, cron, number);
     }
+}
+
+/// Updates the row of a workflow, and records the time if its state changes.
+pub(super) fn change_graph(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    old: &ProcessGraph,
+    mut new: ProcessGraph,
+) {
+    if new.state() != old.state() {
+        new.entered_state = context.now();
+        if new.state().is_closed() {
+            new.ended = context.now();
+        }
+    }
+    update_graph(context.tables, number, Some(old), Some(&new));
 }
 
 /// Writes a created, updated or removed workflow row, and updates its list entry. An existing body is

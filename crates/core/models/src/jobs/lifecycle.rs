@@ -11,7 +11,7 @@ use super::feed::{JobsEvent, JobsEventKind};
 use super::ids::{Identity, ObjectNumber};
 use super::object_rows::{Executor, Function};
 use super::process::{Process, ProcessBody, ProcessState, ProcessTags, deadline, priority_time};
-use super::query::{count_processes, get_process, is_visible};
+use super::query::{count_processes, errors_key, get_graph, get_process, is_visible};
 use super::queues::{self, Resources};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
@@ -150,8 +150,8 @@ pub(super) fn assign(
     })
 }
 
-/// Returns the process to assign. The processes of a removed workflow stay queued until they are swept, and
-/// are removed here if they are in the way.
+/// Returns the process to assign. Processes that were removed, or whose workflow was aborted, stay queued until
+/// a task reaches them. They are removed or ended here if they are in the way.
 fn next_process(
     context: &mut ApplyContext<'_>,
     executor: &Executor,
@@ -160,11 +160,16 @@ fn next_process(
     loop {
         let number = queues::first_assignable(context.tables, executor, offer)?;
         let process = get_process(context.tables, number).expect("a queued process exists");
-        if is_visible(context.tables, &process) {
+        let is_visible = is_visible(context.tables, number, &process);
+        let aborted_as = process.graph.and_then(|graph| get_graph(context.tables, graph)?.aborted_as);
+        if is_visible && aborted_as.is_none() {
             return Some(number);
         }
         context.spend(queues::LOOKUP_WORK).ok()?;
-        removal::delete_process(context, number, &process);
+        match aborted_as.filter(|_| is_visible) {
+            Some(state) => set_final_state(context, number, &process, state),
+            None => removal::delete_hidden(context, number, &process),
+        }
     }
 }
 
@@ -185,6 +190,7 @@ fn start(context: &mut ApplyContext<'_>, number: ObjectNumber, executor: ObjectN
             deadline(context.timestamps.cluster_time.0, before.limits.run_secs)
         },
         executor: Some(executor),
+        last_assignee: Some(context.sender),
         ..before.clone()
     };
     indexes::update_process(context, number, Some(&before), Some(&started));
@@ -245,11 +251,13 @@ pub(super) fn set_output(context: &mut ApplyContext<'_>, number: ObjectNumber, o
     Ok(JobsResult::Done)
 }
 
-/// Stores the outcome of a process, replacing any previous one.
+/// Stores an outcome of a process. An output replaces an earlier one, and errors are stored beside it.
 pub(super) fn put_outcome(tables: &mut Tables, number: ObjectNumber, outcome: &ProcessOutcome) {
     let (ProcessOutcome::Success { output: text } | ProcessOutcome::Failure { errors: text }) = outcome;
     if !text.is_empty() {
-        let key = number.key();
+        let is_second = matches!(outcome, ProcessOutcome::Failure { .. })
+            && tables.get(JOBS_OUTCOMES, &number.key()).is_some();
+        let key = if is_second { errors_key(number) } else { number.key().to_vec() };
         rows::put_with_body(tables, JOBS_OUTCOMES, &key, &[], &rows::encode(outcome));
     }
 }
@@ -342,6 +350,9 @@ pub(super) fn configure(context: &mut ApplyContext<'_>, settings: JobsSettings) 
 /// Handles a process that waited or ran for too long. `reason` is the error recorded if it was running.
 pub(super) fn time_out(context: &mut ApplyContext<'_>, number: ObjectNumber, reason: &str) {
     let before = get_process(context.tables, number).expect("a process with a deadline exists");
+    if !is_visible(context.tables, number, &before) {
+        return removal::delete_hidden(context, number, &before);
+    }
     let failure = |message: &str| ProcessOutcome::Failure { errors: format!("[\"{message}\"]") };
     let may_retry = u32::try_from(before.limits.retries).map_or(true, |retries| before.retries < retries);
     match before.state {

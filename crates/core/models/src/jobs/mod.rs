@@ -8,7 +8,7 @@
 //! See `command` for the commands, `result` for their results, `access` for authorization, `dispatch` for the
 //! function that applies each command, `apply_context` for the context that it receives, `process` and
 //! `graph` for the rows, `indexes` for the data derived from them, `queues` for assignment order, `tasks` for
-//! work that takes several commands, `deadlines` and `timer` for the leader's timers,
+//! work that takes several commands, `hiding` for its visibility, `deadlines` and `timer` for the leader's timers,
 //! `query` for reads, and `feed` for notifying waiters.
 //!
 //! Invariants:
@@ -41,6 +41,7 @@ mod feed;
 mod files;
 mod generators;
 mod graph;
+mod hiding;
 mod ids;
 pub mod import;
 mod indexes;
@@ -69,7 +70,7 @@ mod tasks;
 mod timer;
 mod workflows;
 
-pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner};
+pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner, is_in_colony};
 pub use aliases::{id_of, number_by_alias};
 pub use apply_context::STEP_WORK_MAX;
 pub use attributes::{attribute_id, process_of_attribute};
@@ -90,7 +91,7 @@ pub use leases::busy_executors;
 pub use logs::{LogMessage, LogQuery, LogSource, log, visit_logs};
 pub use memory::memory_used;
 pub use model::Jobs;
-pub use nonces::{Nonce, colony_of_identity, is_known_identity};
+pub use nonces::{Nonce, is_known_identity};
 pub use numbering::number_at;
 pub use object_rows::{
     Blueprint, BlueprintChange, BlueprintDefinition, Colony, Cron, DurationStats, Executor, ExecutorState,
@@ -103,7 +104,7 @@ pub use policy::{JobsPolicy, policy};
 pub use process::{Process, ProcessBody, ProcessLimits, ProcessState, ProcessTags};
 pub use query::{
     ColonyCounts, JobsMeta, ListFilter, attributes, counts, get_graph, get_process, graph_and_body,
-    members_of_graph, meta, outcome, parents_and_children, process_and_body, process_part_count, start_input,
+    edge_count, graph_size, members_of_graph, meta, outcome, outcomes, parents_and_children, process_and_body, process_part_count, start_input,
     visible_graph, visible_process, visit_graphs, visit_processes,
 };
 pub use queues::{Placement, Resources, has_work, targets};
@@ -112,5 +113,5 @@ pub use rows::{NAME_BYTES_MAX, Name, NameError};
 pub use scan::ScanCursor;
 pub use schedule::{Schedule, ScheduleError};
 pub use space::{space_max, space_used};
-pub use tasks::has_unfinished_work;
+pub use tasks::{RemovedData, has_unfinished_work, unfinished_removals};
 pub use timer::JobsTimer;

@@ -41,20 +41,18 @@ pub struct Nonce {
 /// keys, so nothing is stored for unknown identities.
 #[must_use]
 pub fn is_known_identity(tables: &Tables, identity: Identity) -> bool {
-    access::check_server_owner(tables, identity).is_ok() || colony_of_identity(tables, identity).is_some()
+    access::check_server_owner(tables, identity).is_ok()
+        || rows::first_key(tables, JOBS_IDENTITIES, &identity.0).is_some()
+        || owns_a_colony(tables, identity)
 }
 
-/// Returns the oldest colony in which `identity` is a user or an executor, or else one that it owns.
-pub fn colony_of_identity(tables: &Tables, identity: Identity) -> Option<ObjectNumber> {
-    if let Some(key) = rows::keys_with_prefix(tables, JOBS_IDENTITIES, &identity.0, 1).first() {
-        return Some(ObjectNumber::from_key(&key[identity.0.len()..]));
-    }
-    let mut owned = None;
+fn owns_a_colony(tables: &Tables, identity: Identity) -> bool {
+    let mut is_owner = false;
     objects::list::<Colony>(tables, ObjectNumber(0), b"", |colony| {
-        owned = (colony.value.id == identity).then_some(colony.number);
-        if owned.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        is_owner = colony.value.id == identity;
+        if is_owner { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    owned
+    is_owner
 }
 
 /// The row of a used nonce.

@@ -286,6 +286,7 @@ mod tests {
             ended: largest,
             deadline: largest,
             executor: Some(colony),
+            last_assignee: Some(identity),
             retries: u32::MAX,
             open_parents: u32::MAX,
             attribute_bytes: largest,

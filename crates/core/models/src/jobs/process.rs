@@ -94,6 +94,9 @@ pub struct Process {
     pub deadline: u64,
     /// The executor that runs or ran the process.
     pub executor: Option<ObjectNumber>,
+    /// The identity with which an executor last took the process. It remains when the process is requeued,
+    /// and when the executor registers again with another key.
+    pub last_assignee: Option<Identity>,
     pub retries: u32,
     pub limits: ProcessLimits,
     pub tags: ProcessTags,
@@ -127,6 +130,15 @@ impl Process {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.state == ProcessState::Waiting && self.open_parents == 0
+    }
+
+    /// Returns the wall clock time at which the process entered its current state.
+    pub(super) fn entered_state(&self) -> u64 {
+        match self.state {
+            ProcessState::Waiting => self.queued,
+            ProcessState::Running => self.started,
+            ProcessState::Successful | ProcessState::Failed | ProcessState::Cancelled => self.ended,
+        }
     }
 
     /// Returns the key that orders the process among those in the same state.

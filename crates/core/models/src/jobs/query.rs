@@ -16,7 +16,7 @@ use super::ids::{Identity, ObjectNumber, Salt};
 use super::indexes::{ListKind, list_prefix, listed_number};
 use super::process::{Process, ProcessState, ProcessTags};
 use super::queues::sortable_bytes;
-use super::rows;
+use super::{hiding, rows};
 use super::scan::{KeyRange, ScanCursor};
 use super::tables::{
     JOBS_ATTRIBUTES, JOBS_GRAPHS, JOBS_INPUTS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
@@ -62,23 +62,26 @@ pub fn get_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
     tables.get(JOBS_PROCESSES, &number.key()).map(|entry| rows::decode(entry.row))
 }
 
-/// Returns whether the colony and the workflow of a process still exist. If not, the process is hidden from
-/// clients until a later command removes it.
-pub(super) fn is_visible(tables: &Tables, process: &Process) -> bool {
-    colony_exists(tables, process.colony)
-        && process.graph.is_none_or(|graph| tables.get(JOBS_GRAPHS, &graph.key()).is_some())
+/// Returns whether clients can see a process. If not, it was removed, perhaps with its colony or workflow,
+/// and a later command reclaims its rows.
+pub(super) fn is_visible(tables: &Tables, number: ObjectNumber, process: &Process) -> bool {
+    match process.graph {
+        Some(graph) => visible_graph(tables, graph).is_some(),
+        None => colony_exists(tables, process.colony) && !hiding::is_process_hidden(tables, number, process),
+    }
 }
 
-/// Returns a process, unless its colony or workflow has been removed.
+/// Returns a process, unless it has been removed.
 #[must_use]
 pub fn visible_process(tables: &Tables, number: ObjectNumber) -> Option<Process> {
-    get_process(tables, number).filter(|process| is_visible(tables, process))
+    get_process(tables, number).filter(|process| is_visible(tables, number, process))
 }
 
-/// Returns a workflow, unless its colony has been removed.
+/// Returns a workflow, unless it has been removed.
 #[must_use]
 pub fn visible_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> {
-    get_graph(tables, number).filter(|graph| colony_exists(tables, graph.colony))
+    get_graph(tables, number)
+        .filter(|graph| colony_exists(tables, graph.colony) && !hiding::is_graph_hidden(tables, number, graph))
 }
 
 /// Returns the location of the [`StartInput`](super::StartInput) that a process receives, if any.
@@ -90,16 +93,26 @@ pub fn start_input(tables: &Tables, process: &Process) -> Option<BodyLocation> {
 /// Returns the total number of a process's attributes, parents and children, without reading them all.
 #[must_use]
 pub fn process_part_count(tables: &Tables, process: ObjectNumber) -> usize {
-    rows::count_with_prefix(tables, JOBS_ATTRIBUTES, &process.key()) as usize
-        + EdgeKind::Parent.of(process).len(tables)
-        + EdgeKind::Child.of(process).len(tables)
+    rows::count_with_prefix(tables, JOBS_ATTRIBUTES, &process.key()) as usize + edge_count(tables, process)
+}
+
+/// Returns the total number of a process's parents and children, without reading them all.
+#[must_use]
+pub fn edge_count(tables: &Tables, process: ObjectNumber) -> usize {
+    EdgeKind::Parent.of(process).len(tables) + EdgeKind::Child.of(process).len(tables)
+}
+
+/// Returns the number of processes in a workflow, without reading them all.
+#[must_use]
+pub fn graph_size(tables: &Tables, graph: ObjectNumber) -> usize {
+    EdgeKind::Member.of(graph).len(tables)
 }
 
 /// Returns a visible process and the location of its body.
 #[must_use]
 pub fn process_and_body(tables: &Tables, number: ObjectNumber) -> Option<(Process, BodyLocation)> {
     let entry = tables.get(JOBS_PROCESSES, &number.key())?;
-    Some((rows::decode(entry.row), entry.body?)).filter(|(process, _)| is_visible(tables, process))
+    Some((rows::decode(entry.row), entry.body?)).filter(|(process, _)| is_visible(tables, number, process))
 }
 
 #[must_use]
@@ -113,10 +126,23 @@ pub fn graph_and_body(tables: &Tables, number: ObjectNumber) -> Option<(ProcessG
     Some((visible_graph(tables, number)?, tables.get(JOBS_GRAPHS, &number.key())?.body?))
 }
 
-/// Returns the location of a process's outcome, or `None` if it has no output and no errors.
+/// Returns the location of a process's first outcome, or `None` if it has no output and no errors.
 #[must_use]
 pub fn outcome(tables: &Tables, number: ObjectNumber) -> Option<BodyLocation> {
     tables.get(JOBS_OUTCOMES, &number.key())?.body
+}
+
+/// Returns the key of the errors of a process that had set an output before it failed.
+pub(super) fn errors_key(number: ObjectNumber) -> Vec<u8> {
+    [&number.key()[..], &[0]].concat()
+}
+
+/// Returns the locations of all outcomes of a process. One that failed can have both an output and errors.
+#[must_use]
+pub fn outcomes(tables: &Tables, number: ObjectNumber) -> Vec<BodyLocation> {
+    let Some(first) = outcome(tables, number) else { return Vec::new() };
+    let errors = tables.get(JOBS_OUTCOMES, &errors_key(number)).and_then(|entry| entry.body);
+    [first].into_iter().chain(errors).collect()
 }
 
 #[must_use]
@@ -206,7 +232,12 @@ fn scan(
         KeyRange { table: JOBS_LISTS, from, end: rows::prefix_end(&prefix), is_reversed: newest_first };
     cursor.next_page(tables, range, |key, entry| {
         let is_match = filter.tag_of.is_none_or(|tag| tag(&rows::decode(entry.row)) == filter.tag);
-        if is_match { visit(listed_number(key)) } else { ControlFlow::Continue(()) }
+        let number = listed_number(key);
+        let is_visible = || match kind {
+            ListKind::Process => visible_process(tables, number).is_some(),
+            ListKind::Graph => visible_graph(tables, number).is_some(),
+        };
+        if is_match && is_visible() { visit(number) } else { ControlFlow::Continue(()) }
     });
 }
 

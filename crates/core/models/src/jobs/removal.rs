@@ -2,7 +2,8 @@
 //!
 //! A colony, workflow or process loses its own row first, which makes it and everything in it invisible and
 //! frees its name. Tasks then reclaim the dependent rows. A removal by selection is a task that removes the
-//! selected objects one by one, and spares those that were created after the command.
+//! selected objects one by one, and spares those that were created after the command. See `hiding` for how it
+//! takes effect at once.
 
 use quorate_store::TableId;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use super::apply_context::{ActionResult, ActionStop, ApplyContext, StepResult};
 use super::command::Selection;
 use super::edges::EdgeKind;
 use super::graph::ProcessGraph;
+use super::hiding::RemovalBound;
 use super::ids::ObjectNumber;
 use super::indexes::{self, ListKind, list_prefix, listed_number};
 use super::object_rows::{
@@ -19,7 +21,8 @@ use super::object_rows::{
 };
 use super::objects::{self, NamedObject, ObjectKind};
 use super::process::{Process, ProcessState};
-use super::query::{get_graph, get_process};
+use super::policy::policy;
+use super::query::{errors_key, get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
 use super::space::{self, SpaceChange};
@@ -52,7 +55,23 @@ pub(super) fn delete_process(context: &mut ApplyContext<'_>, number: ObjectNumbe
         context.tables.remove(JOBS_TARGETS, &key);
     }
     rows::remove(context.tables, JOBS_OUTCOMES, &number.key());
+    if process.state == ProcessState::Failed {
+        rows::remove(context.tables, JOBS_OUTCOMES, &errors_key(number));
+    }
     Task::RemoveAttachments { process: number }.start(context, process.colony);
+}
+
+/// Removes a process that clients no longer see. Its workflow goes first, because it would otherwise change
+/// its state and become visible again.
+pub(super) fn delete_hidden(context: &mut ApplyContext<'_>, number: ObjectNumber, process: &Process) {
+    if let Some(graph) = process.graph
+        && let Some(row) = get_graph(context.tables, graph)
+    {
+        delete_graph(context, graph, &row);
+    }
+    if let Some(process) = get_process(context.tables, number) {
+        delete_process(context, number, &process);
+    }
 }
 
 pub(super) fn remove_attachments(
@@ -60,7 +79,10 @@ pub(super) fn remove_attachments(
     colony: ObjectNumber,
     process: ObjectNumber,
 ) -> StepResult {
-    logs::remove_process_logs(context, process, colony)?;
+    // As in Colonies, logs outlive their process, provided that another limit bounds them.
+    if policy(context.tables).logs_max == 0 {
+        logs::remove_process_logs(context, process, colony)?;
+    }
     attributes::remove_attributes(context, process)?;
     remove_with_prefix(context, JOBS_CHANNELS, &process.key())?;
     remove_with_prefix(context, JOBS_EDGES, &process.key())
@@ -89,12 +111,12 @@ pub(super) fn remove_members(
 }
 
 /// The removal of a colony's workflows, or of its processes that belong to no workflow.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ListRemoval {
     /// The prefix of the selected keys in the lists table.
     prefix: Vec<u8>,
-    /// Objects with a greater number are spared.
-    through: ObjectNumber,
+    bound: RemovalBound,
+    is_marked: bool,
     from: Vec<u8>,
     /// Whether all states are selected. An object can then escape a pass by changing to a state that the pass
     /// has left behind, so passes are repeated until one removes nothing.
@@ -113,17 +135,28 @@ impl ListRemoval {
         if state.is_none() {
             prefix.pop();
         }
-        let (through, spans_states) = (context.last_number(), state.is_none());
-        let removal = Self { prefix, through, from: Vec::new(), spans_states, has_removed: false };
-        Task::RemoveListed(removal).start(context, colony);
+        let spans_states = state.is_none();
+        let entered_through = if spans_states { u64::MAX } else { context.now() };
+        let bound = RemovalBound { through: context.last_number(), entered_through };
+        Task::RemoveListed(Self { prefix, bound, spans_states, ..Self::default() }).start(context, colony);
     }
 
     pub fn run(&mut self, context: &mut ApplyContext<'_>) -> StepResult {
+        let result = self.remove_selected(context);
+        if result.is_ok() {
+            self.bound.unmark(context.tables, &self.prefix);
+        } else if !std::mem::replace(&mut self.is_marked, true) {
+            self.bound.mark(context.tables, &self.prefix);
+        }
+        result
+    }
+
+    fn remove_selected(&mut self, context: &mut ApplyContext<'_>) -> StepResult {
         loop {
             while let Some(key) = rows::next_key(context.tables, JOBS_LISTS, &self.prefix, &self.from) {
                 context.spend(1)?;
                 let number = listed_number(&key);
-                self.has_removed |= number <= self.through && delete_listed(context, number, key[0]);
+                self.has_removed |= number <= self.bound.through && delete_listed(context, number, key[0], self.bound);
                 self.from = rows::successor(key);
             }
             if !(self.spans_states && std::mem::take(&mut self.has_removed)) {
@@ -134,12 +167,14 @@ impl ListRemoval {
     }
 }
 
-/// Removes a workflow, or a process that belongs to none. Returns whether it did.
-fn delete_listed(context: &mut ApplyContext<'_>, number: ObjectNumber, list_kind: u8) -> bool {
+/// Removes a workflow, or a process that belongs to none, if `bound` selects it. Returns whether it did.
+fn delete_listed(context: &mut ApplyContext<'_>, number: ObjectNumber, list_kind: u8, bound: RemovalBound) -> bool {
     if list_kind == ListKind::Graph as u8 {
-        get_graph(context.tables, number).map(|graph| delete_graph(context, number, &graph)).is_some()
+        let graph = get_graph(context.tables, number).filter(|graph| bound.selects(number, graph.entered_state));
+        graph.map(|graph| delete_graph(context, number, &graph)).is_some()
     } else {
-        let process = get_process(context.tables, number).filter(|process| process.graph.is_none());
+        let process = get_process(context.tables, number)
+            .filter(|process| process.graph.is_none() && bound.selects(number, process.entered_state()));
         process.map(|process| delete_process(context, number, &process)).is_some()
     }
 }
@@ -168,7 +203,7 @@ pub(super) fn remove_graphs(context: &mut ApplyContext<'_>, selection: &Selectio
     match selection {
         Selection::One(number) => {
             let graph = context.authorized_graph(*number)?;
-            if graph.counts[ProcessState::Running as usize] > 0 {
+            if graph.state() == ProcessState::Running {
                 return Err(JobsRejection::Running.into());
             }
             delete_graph(context, *number, &graph);
@@ -198,7 +233,7 @@ pub(super) fn remove_colony(context: &mut ApplyContext<'_>, name: &Name) -> Acti
 }
 
 /// The removal of a colony's named objects of one kind whose keys share a prefix.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ObjectRemoval {
     /// The key in the names table at which the removal continues. It starts with the prefix.
     from: Vec<u8>,
@@ -240,13 +275,13 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
         ObjectKind::Colony => unreachable!("a colony does not belong to a colony"),
         ObjectKind::Executor => {
             if let Some(executor) = take::<Executor>(context, number) {
-                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(executor.id, executor.colony));
+                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::Executor, executor.id, executor.colony));
                 leases::drop_lease(context.tables, executor.colony, number);
             }
         }
         ObjectKind::User => {
             if let Some(user) = take::<User>(context, number) {
-                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(user.id, user.colony));
+                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::User, user.id, user.colony));
             }
         }
         ObjectKind::Cron => {

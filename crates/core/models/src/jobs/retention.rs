@@ -143,7 +143,8 @@ impl ListedProcess {
     }
 }
 
-/// Removes closed processes that are too old or exceed the retained count.
+/// Removes closed processes that exceed the retained count, and successful ones that are too old. As in
+/// Colonies, failures are kept regardless of their age.
 fn sweep_closed(
     context: &mut ApplyContext<'_>,
     colony: ObjectNumber,
@@ -157,11 +158,20 @@ fn sweep_closed(
             context.spend(1)?;
             let is_surplus =
                 closed_max > 0 && count_processes(context.tables, colony, state) > u64::from(closed_max);
-            let before_ns = if is_surplus { unwritten } else { unwritten.min(cutoff_ns) };
+            let before_ns = match state {
+                _ if is_surplus => unwritten,
+                ProcessState::Successful => unwritten.min(cutoff_ns),
+                _ => 0,
+            };
             if listed.process.ended >= before_ns {
                 break;
             }
-            *from = listed.delete(context, before_ns);
+            let graph = listed.process.graph.and_then(|graph| get_graph(context.tables, graph));
+            *from = if is_surplus || graph.is_none_or(|graph| graph.state() == ProcessState::Successful) {
+                listed.delete(context, before_ns)
+            } else {
+                rows::successor(listed.key)
+            };
         }
     }
     Ok(())

@@ -62,6 +62,43 @@ pub fn has_unfinished_work(tables: &Tables, index: LogIndex) -> bool {
     TaskCause(index.0).is_pending(tables)
 }
 
+/// The data that a removal concerns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RemovedData {
+    /// Processes and workflows. They are hidden at once, but still counted.
+    Processes,
+    /// Files, snapshots and other named objects.
+    Objects,
+}
+
+/// Returns the commands whose removal of such data is unfinished in a colony. A read that would see a part of
+/// the data waits for them.
+#[must_use]
+pub fn unfinished_removals(tables: &Tables, colony: ObjectNumber, data: RemovedData) -> Vec<LogIndex> {
+    let examples = match data {
+        RemovedData::Processes => vec![
+            Task::RemoveMembers { graph: ObjectNumber(0), next: 0 },
+            Task::RemoveListed(ListRemoval::default()),
+        ],
+        RemovedData::Objects => vec![Task::RemoveObjects(ObjectRemoval::default())],
+    };
+    let (mut indexes, mut next_cause) = (Vec::new(), TaskCause::RETENTION.0 + 1);
+    while let Some(key) = rows::next_key(tables, JOBS_TASKS, b"", &next_cause.to_be_bytes())
+        && let cause = TaskCause(ObjectNumber::from_key(&key).0)
+        && cause != TaskCause::REMOVED_COLONY
+    {
+        let is_pending = |task: &Task| {
+            let prefix = [&cause.group_prefix(colony)[..], &rows::encode(task)[..1]].concat();
+            rows::first_key(tables, JOBS_TASKS, &prefix).is_some()
+        };
+        if examples.iter().any(is_pending) {
+            indexes.push(LogIndex(cause.0));
+        }
+        next_cause = cause.0 + 1;
+    }
+    indexes
+}
+
 /// A task and its progress.
 ///
 /// The tasks of a group run in the order of these variants. A task starts only tasks of earlier variants, so

@@ -111,7 +111,7 @@ fn connect(context: &mut ApplyContext<'_>, parent: ObjectNumber, child: ObjectNu
 }
 
 /// Propagates the closing of a process. On success its children may become ready. On failure of a process
-/// with children, all waiting processes of the workflow fail.
+/// with children, all open processes of the workflow fail.
 pub(super) fn advance_graph(
     context: &mut ApplyContext<'_>,
     number: ObjectNumber,
@@ -121,11 +121,21 @@ pub(super) fn advance_graph(
     let Some(graph) = process.graph.filter(|_| !EdgeKind::Child.of(number).is_empty(context.tables)) else {
         return;
     };
-    let task = match state {
-        ProcessState::Successful => Task::UnblockChildren { parent: number, next: 0 },
-        _ => Task::EndMembers(Cascade { graph, state, next: 0 }),
-    };
-    task.start(context, process.colony);
+    match state {
+        ProcessState::Successful => {
+            Task::UnblockChildren { parent: number, next: 0 }.start(context, process.colony);
+        }
+        _ => abort(context, graph, state),
+    }
+}
+
+/// Ends all open processes of a workflow in `state`. None of them is assigned from now on.
+fn abort(context: &mut ApplyContext<'_>, graph: ObjectNumber, state: ProcessState) {
+    let Some(before) = get_graph(context.tables, graph) else { return };
+    if before.aborted_as != Some(ProcessState::Cancelled) {
+        indexes::change_graph(context, graph, &before, ProcessGraph { aborted_as: Some(state), ..before.clone() });
+    }
+    Task::EndMembers(Cascade { graph, state, next: 0 }).start(context, before.colony);
 }
 
 pub(super) fn unblock_children(
@@ -145,7 +155,7 @@ fn change_open_parents(context: &mut ApplyContext<'_>, number: ObjectNumber, cha
     }
 }
 
-/// The cancellation of a workflow's open processes, or the failure of its waiting ones.
+/// The cancellation or failure of a workflow's open processes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Cascade {
     graph: ObjectNumber,
@@ -158,10 +168,7 @@ pub(super) struct Cascade {
 impl Cascade {
     pub fn run(&mut self, context: &mut ApplyContext<'_>) -> StepResult {
         let final_state = self.state;
-        let ends = |state: ProcessState| match final_state {
-            ProcessState::Cancelled => !state.is_closed(),
-            _ => state == ProcessState::Waiting,
-        };
+        let ends = |state: ProcessState| !(state.is_closed() || (planted!(SpareRunningSteps) && state == ProcessState::Running));
         // An expiring lease fails many processes at once. Without this check, each would scan the whole
         // workflow.
         let counts = get_graph(context.tables, self.graph).unwrap_or_default().counts;
@@ -177,8 +184,8 @@ impl Cascade {
 }
 
 pub(super) fn cancel_graph(context: &mut ApplyContext<'_>, graph: ObjectNumber) -> ActionResult {
-    let colony = context.authorized_graph(graph)?.colony;
-    Task::EndMembers(Cascade { graph, state: ProcessState::Cancelled, next: 0 }).start(context, colony);
+    context.authorized_graph(graph)?;
+    abort(context, graph, ProcessState::Cancelled);
     Ok(JobsResult::Done)
 }
 

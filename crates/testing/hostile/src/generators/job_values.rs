@@ -260,7 +260,7 @@ impl Draw<'_> {
             colony,
             blueprint,
             document: self.document(),
-            change: self.document(),
+            change: Some(self.document()),
             job: self.maybe(Self::job),
         }
     }

@@ -215,6 +215,9 @@ impl JobsOracle {
             }
             JobsAction::AddCron(new) => {
                 self.require_member(*caller)?;
+                if self.crons.values().any(|cron| cron.spec.name == new.name) {
+                    return Err(JobsRejection::Exists(ObjectKind::Cron));
+                }
                 let number = self.next_number();
                 self.crons.insert(
                     number,
@@ -485,10 +488,8 @@ impl JobsOracle {
         let graph = self.processes[&number].graph;
         let has_children = self.processes.values().any(|process| process.parents.contains(&number));
         if state == ProcessState::Failed && has_children {
-            for waiting_process in self
-                .find_processes(|process| process.graph == graph && process.state == ProcessState::Waiting)
-            {
-                self.end_process(waiting_process, ProcessState::Failed);
+            for open in self.find_processes(|process| process.graph == graph && !process.state.is_closed()) {
+                self.end_process(open, ProcessState::Failed);
             }
         }
         if let Some(graph) = graph.filter(|graph| self.is_graph_finished(*graph)) {
@@ -580,8 +581,12 @@ impl JobsOracle {
     }
 
     fn time_out(&mut self, number: ObjectNumber, timestamps: &EntryTimestamps) {
-        self.counts.timed_out += 1;
         let process = self.processes.get_mut(&number).expect("the process exists");
+        // An earlier timeout of the same lease may have failed its workflow.
+        if process.state.is_closed() {
+            return;
+        }
+        self.counts.timed_out += 1;
         let may_retry = process.limits.retries < 0 || process.retries < process.limits.retries as u32;
         if process.state == ProcessState::Running && may_retry {
             process.state = ProcessState::Waiting;

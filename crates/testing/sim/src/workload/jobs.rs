@@ -253,7 +253,7 @@ impl JobsWorkload {
         let interval_secs = self.rng.between(5, 30) as u32;
         JobsAction::AddCron(NewCron {
             colony: colony(),
-            name: name("cron"),
+            name: name(&format!("cron{interval_secs}")),
             schedule: Schedule { interval_secs, ..Schedule::default() },
             next_run_ns: self.rng.between(1, 30) * 1_000_000_000,
             waits_for_previous: self.rng.one_in(2),

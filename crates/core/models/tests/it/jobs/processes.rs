@@ -234,8 +234,11 @@ fn a_cluster_has_one_owner() {
 }
 
 #[test]
-fn retention_removes_old_closed_processes() {
+fn retention_removes_old_successful_processes() {
     let mut machine = JobsMachine::new(1);
+    let failed = machine.submit(job("worker"));
+    machine.assign(0).expect("a process is waiting");
+    machine.fail(0, failed);
     machine.apply_ok(
         SERVER,
         JobsAction::Configure(JobsSettings { retention_secs: 50, ..JobsSettings::default() }),
@@ -249,7 +252,7 @@ fn retention_removes_old_closed_processes() {
     machine.succeed(0, new, "[1]");
     machine.advance_secs(20);
     let exists = |number| quorate_models::jobs::get_process(&machine.store.read(), number).is_some();
-    assert_eq!((exists(old), exists(new)), (false, true));
+    assert_eq!([old, new, failed].map(exists), [false, true, true]);
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn new_cron_runs_on_time_after_a_clock_jump_is_corrected() {
     let mut machine = JobsMachine::new(0);
     // A run that a leader starts while its clock is a year ahead.
     let planned = (1_700_000_000 + 365 * 86_400) * 1_000_000_000;
-    let early = NewCron { next_run_ns: planned, ..cron(10, false) };
+    let early = NewCron { name: name("early"), next_run_ns: planned, ..cron(10, false) };
     let early = machine.apply_stored(USER, JobsAction::AddCron(early));
     let next = planned + 10_000_000_000;
     machine.apply_ok(Default::default(), JobsAction::FireCron { cron: early, planned, next });

@@ -26,6 +26,18 @@ fn count(machine: &JobsMachine, state: ProcessState) -> usize {
     jobs::counts(&machine.store.read(), colony).processes[state as usize] as usize
 }
 
+fn listed(machine: &JobsMachine, state: ProcessState) -> Vec<ObjectNumber> {
+    let filter = ListFilter::all(colony_number(machine, COLONY), state);
+    let (mut cursor, mut numbers) = (ScanCursor::default(), Vec::new());
+    while !cursor.is_finished() {
+        jobs::visit_processes(&machine.store.read(), &filter, &mut cursor, |number| {
+            numbers.push(number);
+            ControlFlow::Continue(())
+        });
+    }
+    numbers
+}
+
 fn add_colony(machine: &mut JobsMachine, colony: &str) {
     machine.apply_stored(SERVER, JobsAction::AddColony { name: name(colony), id: OWNER });
     let user = jobs::User { name: name("u"), id: USER, ..jobs::User::default() };
@@ -38,7 +50,7 @@ fn add_colony(machine: &mut JobsMachine, colony: &str) {
 fn add_cron(machine: &mut JobsMachine, colony: &str, jobs: Vec<JobSpec>) -> ObjectNumber {
     let cron = NewCron {
         colony: name(colony),
-        name: name("tick"),
+        name: name(&format!("tick{}", machine.log_index)),
         schedule: Schedule { interval_secs: 1, ..Schedule::default() },
         next_run_ns: (1_700_000_001 + machine.seconds) * 1_000_000_000,
         waits_for_previous: false,
@@ -119,12 +131,53 @@ fn removing_all_processes_spares_later_ones() {
     let index = LogIndex(machine.log_index);
     assert!(jobs::has_unfinished_work(&machine.store.read(), index));
     let later = machine.submit(job("another"));
-    // A selected process changes its state while the removal is in progress.
-    machine.assign(0).expect("a process remains");
+    assert_eq!((listed(&machine, ProcessState::Waiting), machine.assign(0)), (vec![later], None));
     machine.finish_tasks();
     assert!(!jobs::has_unfinished_work(&machine.store.read(), index));
     assert_eq!(machine.store.read().len(JOBS_PROCESSES), 1);
     assert_eq!(machine.state(later), ProcessState::Waiting);
+}
+
+#[test]
+fn removal_by_state_spares_a_process_that_enters_the_state_later() {
+    let mut machine = JobsMachine::new(0);
+    let (rows, spared) = (machine.rows(), machine.submit(job("worker")));
+    for _ in 0..MANY {
+        let process = machine.submit(job("worker"));
+        machine.apply_ok(USER, JobsAction::Cancel { process });
+    }
+    let cancelled = Selection::All { colony: name(COLONY), state: Some(ProcessState::Cancelled) };
+    machine.apply_ok(OWNER, JobsAction::RemoveProcesses(cancelled));
+    let (colony, index) = (colony_number(&machine, COLONY), LogIndex(machine.log_index));
+    let unfinished = |data| jobs::unfinished_removals(&machine.store.read(), colony, data);
+    assert_eq!([jobs::RemovedData::Processes, jobs::RemovedData::Objects].map(unfinished), [vec![index], vec![]]);
+    machine.apply_ok(USER, JobsAction::Cancel { process: spared });
+    assert_eq!(listed(&machine, ProcessState::Cancelled), [spared]);
+    machine.finish_tasks();
+    machine.apply_ok(USER, JobsAction::RemoveProcesses(Selection::One(spared)));
+    assert_eq!(machine.rows(), rows);
+}
+
+#[test]
+fn removed_processes_and_workflows_do_not_return_when_they_time_out() {
+    for are_workflows in [false, true] {
+        let mut machine = JobsMachine::new(0);
+        let rows = machine.rows();
+        let hasty = JobSpec { limits: ProcessLimits { wait_secs: 1, run_secs: -1, retries: 0 }, ..job("worker") };
+        let waiting = Selection::All { colony: name(COLONY), state: Some(ProcessState::Waiting) };
+        let (submit, remove) = if are_workflows {
+            let jobs = vec![hasty, job("worker")];
+            (JobsAction::SubmitGraph { colony: name(COLONY), jobs }, JobsAction::RemoveGraphs(waiting))
+        } else {
+            (JobsAction::Submit { colony: name(COLONY), job: hasty }, JobsAction::RemoveProcesses(waiting))
+        };
+        (0..MANY).for_each(|_| _ = machine.apply_stored(USER, submit.clone()));
+        machine.apply_ok(OWNER, remove);
+        assert!(machine.has_tasks() && listed(&machine, ProcessState::Waiting).is_empty());
+        machine.seconds += 2;
+        machine.finish_tasks();
+        assert_eq!(machine.rows(), rows);
+    }
 }
 
 #[test]
@@ -137,7 +190,7 @@ fn processes_of_a_removed_workflow_are_never_assigned() {
     machine.finish_tasks();
     let members = jobs::members_of_graph(&machine.store.read(), graph);
     assert!(members[1..].iter().all(|child| machine.process(*child).is_ready()));
-    machine.apply_ok(USER, JobsAction::RemoveGraphs(Selection::One(graph)));
+    machine.apply_ok(OWNER, JobsAction::RemoveGraphs(Selection::All { colony: name(COLONY), state: None }));
     assert!(machine.has_tasks() && jobs::visible_process(&machine.store.read(), members[MANY]).is_none());
     assert_eq!(machine.assign(0), None);
     machine.finish_tasks();
@@ -154,6 +207,7 @@ fn cascades_reach_every_process_of_a_grown_workflow() {
             _ => machine.apply_ok(USER, JobsAction::CancelGraph { graph }),
         }
         assert!(count(&machine, state) < MANY, "one command cannot end them all");
+        assert_eq!(machine.assign(0), None);
         machine.finish_tasks();
         assert_eq!(count(&machine, state), MANY + 1);
     }
@@ -328,7 +382,7 @@ fn blueprint_is_counted_under_its_current_kind_and_retains_a_bounded_history() {
         colony: name(COLONY),
         blueprint: jobs::Blueprint { name: name("b"), kind: name(kind), generation, ..Default::default() },
         document: Default::default(),
-        change: Default::default(),
+        change: Some(Default::default()),
         cron: None,
         job: None,
     };

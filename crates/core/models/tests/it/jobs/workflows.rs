@@ -60,6 +60,20 @@ fn failure_fails_waiting_processes_and_keeps_finished_ones() {
 }
 
 #[test]
+fn failure_also_ends_running_processes_and_keeps_their_output() {
+    let mut machine = JobsMachine::new(2);
+    let (_, [a, b, c, _]) = diamond(&mut machine);
+    machine.assign(0).expect("the root is ready");
+    machine.succeed(0, a, "");
+    assert_eq!((machine.assign(0), machine.assign(1)), (Some(b), Some(c)));
+    machine.apply_ok(executor(0), JobsAction::SetOutput { process: b, output: "[1]".to_owned() });
+    machine.fail(0, b);
+    machine.apply_ok(OWNER, JobsAction::RemoveExecutor { colony: name(COLONY), name: name("e1") });
+    assert_eq!((machine.state(c), machine.assign(0)), (ProcessState::Failed, None));
+    assert_eq!(quorate_models::jobs::outcomes(&machine.store.read(), b).len(), 2);
+}
+
+#[test]
 fn children_are_added_while_a_workflow_runs() {
     let mut machine = JobsMachine::new(1);
     let (graph, [a, b, c, _]) = diamond(&mut machine);
