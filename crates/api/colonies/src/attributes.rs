@@ -51,4 +51,3 @@ impl ColoniesState {
             .ok_or_else(missing)
     }
 }
-

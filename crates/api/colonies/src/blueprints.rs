@@ -90,7 +90,10 @@ impl ColoniesState {
                 JobsRejection::Exists(_) => Some(ColoniesError::new(
                     500,
                     // The command line of Colonies looks for these words from PostgreSQL.
-                    format!("duplicate key: BlueprintDefinition '{}' already exists", definition.metadata.name),
+                    format!(
+                        "duplicate key: BlueprintDefinition '{}' already exists",
+                        definition.metadata.name
+                    ),
                 )),
                 _ => None,
             })
@@ -318,7 +321,7 @@ impl ColoniesState {
             ))
         })?;
         let old = self.render_blueprint(&colony, &before).await?;
-        
+
         let is_new_generation = old.spec != blueprint.spec || call.message.flag("forcegeneration");
         let generation = before.value.generation + u64::from(is_new_generation);
         let new = NewBlueprint {
@@ -459,8 +462,8 @@ impl ColoniesState {
                 blueprint: Self::blueprint_row(&blueprint, stored.value.generation + 1)?,
                 document: to_document(&blueprint),
                 change: None,
-cron: None,
-job: None,
+                cron: None,
+                job: None,
             };
             self.propose_object_write(call.signer, JobsAction::UpdateBlueprint(new)).await?;
         }

@@ -123,7 +123,8 @@ async fn run_sized<T: Send + 'static>(
     }
     let reservation = reservation.clone();
     let done = tokio::task::spawn_blocking(move || (work(), reservation)).await;
-    done.map(|(value, _)| value).map_err(|error| ColoniesError::new(503, format!("cannot parse the request: {error}")))
+    done.map(|(value, _)| value)
+        .map_err(|error| ColoniesError::new(503, format!("cannot parse the request: {error}")))
 }
 
 /// A request whose signer has been recovered, and whose payload has not been decoded yet.
@@ -178,7 +179,7 @@ pub(super) async fn parse_payload(
         check_parsing_cost("the payload", &payload)?;
     }
     reserve_for_parsing(&payload, reservation).await?;
-    
+
     let user_defined: &'static [&str] = match kind.as_str() {
         "importmsg" => &["records"],
         kind if USER_DEFINED_SPEC.contains(&kind) => &["spec"],

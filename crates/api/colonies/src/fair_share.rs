@@ -64,7 +64,10 @@ impl ColoniesState {
     }
 
     fn colony_of_object(&self, id: &str) -> Option<ObjectNumber> {
-        fn colony_of<O: NamedObject>(tables: &quorate_store::Tables, number: ObjectNumber) -> Option<ObjectNumber> {
+        fn colony_of<O: NamedObject>(
+            tables: &quorate_store::Tables,
+            number: ObjectNumber,
+        ) -> Option<ObjectNumber> {
             jobs::get::<O>(tables, number).map(|stored| stored.value.colony())
         }
         let number = self.resolve_id(id);

@@ -154,7 +154,8 @@ impl ColoniesState {
         let (label, name) = (call.message.name("label")?, call.message.name("name")?);
         if !id.is_empty() {
             let colony = self.colony_of_files(call).await?;
-            if let Some(file) = self.object_by_id::<jobs::File>(id).filter(|file| file.value.colony == colony) {
+            if let Some(file) = self.object_by_id::<jobs::File>(id).filter(|file| file.value.colony == colony)
+            {
                 self.remove_if_present(call, JobsAction::RemoveFile { file: file.number }).await?;
             }
         } else if label.is_empty() || name.is_empty() {
@@ -207,9 +208,10 @@ impl ColoniesState {
         };
         let number = self.propose_object_write(call.signer, action).await.map_err(|failure| {
             failure.into_error_with(|rejection| match rejection {
-                JobsRejection::Exists(_) => Some(ColoniesError::new(500, format!(
-"Snapshot with name <{name}> in Colony <{colony}> already exists"
-                ))),
+                JobsRejection::Exists(_) => Some(ColoniesError::new(
+                    500,
+                    format!("Snapshot with name <{name}> in Colony <{colony}> already exists"),
+                )),
                 _ => None,
             })
         })?;
@@ -245,7 +247,10 @@ impl ColoniesState {
                 "" => format!("name <{}>", call.message.text("name")),
                 id => format!("Id <{id}>"),
             };
-            ColoniesError::new(500, format!("Snapshot not found with {selector} in Colony <{colony}> does not exists"))
+            ColoniesError::new(
+                500,
+                format!("Snapshot not found with {selector} in Colony <{colony}> does not exists"),
+            )
         })?;
         Ok(ResponsePayload::json(&self.render_snapshot(&colony, &snapshot).await?))
     }

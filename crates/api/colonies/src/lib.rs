@@ -165,7 +165,8 @@ impl Colonies {
             );
         }
         // A member that also serves other APIs may have a lower limit.
-        let config = Config { request_bytes_max: config.request_bytes_max.min(handle.request_bytes_max()), ..config };
+        let config =
+            Config { request_bytes_max: config.request_bytes_max.min(handle.request_bytes_max()), ..config };
         let waiters = WaiterRegistry::default();
         Self {
             shared: Arc::new(ColoniesState {

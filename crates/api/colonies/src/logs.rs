@@ -99,7 +99,12 @@ impl ColoniesState {
         Ok(ResponsePayload::json(&rendered))
     }
 
-    pub(super) fn render_log(&self, colony: jobs::ObjectNumber, log: &jobs::LogMessage, message: String) -> objects::Log {
+    pub(super) fn render_log(
+        &self,
+        colony: jobs::ObjectNumber,
+        log: &jobs::LogMessage,
+        message: String,
+    ) -> objects::Log {
         let executor = jobs::get::<Executor>(&self.handle.store().read(), log.executor);
         let name = executor.map(|executor| executor.value.name).unwrap_or_default();
         objects::Log {
@@ -140,9 +145,10 @@ impl ColoniesState {
                 page.push(log);
                 ControlFlow::Continue(())
             });
-            
+
             for log in page {
-                let message = String::from_utf8_lossy(&self.load_temporarily(log.message).await?).into_owned();
+                let message =
+                    String::from_utf8_lossy(&self.load_temporarily(log.message).await?).into_owned();
                 if pattern.is_in(&message) {
                     self.reserve_bytes(message.len() * COPIES_PER_BODY)?;
                     if push_up_to(&mut rendered, self.render_log(colony, &log, message), count).is_break() {
@@ -198,7 +204,8 @@ mod tests {
 
     #[test]
     fn search_has_the_wildcards_of_sql() {
-        let finds = |text| SearchPattern::parse(text).expect("the pattern is valid").is_in("step 1.\n50% done");
+        let finds =
+            |text| SearchPattern::parse(text).expect("the pattern is valid").is_in("step 1.\n50% done");
         assert_eq!(["1.", "step%done", "step_1", "50\\% d", ""].map(finds), [true; 5]);
         assert_eq!(["st.p_", "done%step", "step\\_1", "Step"].map(finds), [false; 4]);
     }

@@ -27,7 +27,8 @@ impl RequestMessage {
 
     /// Returns the field `count`, which limits the length of a list.
     pub fn count(&self) -> Result<usize, ColoniesError> {
-        usize::try_from(self.number("count")?).map_err(|_| ColoniesError::bad_request("count must not be negative"))
+        usize::try_from(self.number("count")?)
+            .map_err(|_| ColoniesError::bad_request("count must not be negative"))
     }
 
     pub fn number(&self, field: &str) -> Result<i64, ColoniesError> {

@@ -155,7 +155,8 @@ impl ColoniesState {
                 });
             }
             // No event announces the work behind removed processes that are still queued.
-            let is_obstructed = !paused && jobs::has_work(&self.handle.store().read(), &executor.value, offer);
+            let is_obstructed =
+                !paused && jobs::has_work(&self.handle.store().read(), &executor.value, offer);
             let pause = if is_obstructed { RETRY_PAUSE } else { Duration::from_nanos(liveness_interval) };
             let wake_at = deadline.min(Instant::now() + pause);
             drop(tokio::time::timeout_at(wake_at, registration.wait()).await);
@@ -327,7 +328,11 @@ impl ColoniesState {
     }
 
     /// Fails if a repeated close has a different output, which the model does not store.
-    async fn check_same_outcome(&self, process: ObjectNumber, repeated: &ProcessOutcome) -> Result<(), ColoniesError> {
+    async fn check_same_outcome(
+        &self,
+        process: ObjectNumber,
+        repeated: &ProcessOutcome,
+    ) -> Result<(), ColoniesError> {
         let _pin = self.handle.store().pin();
         let location = jobs::outcome(&self.handle.store().read(), process);
         let none = ProcessOutcome::Success { output: String::new() };
@@ -349,9 +354,10 @@ impl ColoniesState {
                 let (status, reason) = match rejection {
                     JobsRejection::NoProcess => (500, "Failed to set output, process is nil"),
                     JobsRejection::NotRunning => (403, "Failed to set output, process is not running"),
-                    JobsRejection::NotOwner | JobsRejection::NotAssigned => {
-                        (403, "Failed to close process as successful, not allowed to close process as successful")
-                    }
+                    JobsRejection::NotOwner | JobsRejection::NotAssigned => (
+                        403,
+                        "Failed to close process as successful, not allowed to close process as successful",
+                    ),
                     _ => return None,
                 };
                 Some(ColoniesError::new(status, reason))
@@ -457,7 +463,8 @@ impl ColoniesState {
         let executor = call.message.text("executorid");
         let is_match = |process: &Process| {
             let assignee = process.executor.and(process.last_assignee);
-            process.submitted >= since && (executor.is_empty() || assignee.is_some_and(|id| id.to_string() == executor))
+            process.submitted >= since
+                && (executor.is_empty() || assignee.is_some_and(|id| id.to_string() == executor))
         };
         // Waiting processes are listed by priority. The others are listed by a time after their submission.
         let listed_since = if state == ProcessState::Waiting { 0 } else { since };
@@ -522,7 +529,9 @@ fn offered_resources(call: &SignedCall) -> Result<Resources, ColoniesError> {
     let amount = |field, parse: fn(&str) -> Result<u64, QuantityError>| match call.message.text(field) {
         "" => Ok(0),
         // For the model 0 means unlimited, so the smallest amount stands for none.
-        text => parse(text).map(|amount| amount.max(1)).map_err(|error| ColoniesError::bad_request(error.to_string())),
+        text => parse(text)
+            .map(|amount| amount.max(1))
+            .map_err(|error| ColoniesError::bad_request(error.to_string())),
     };
     Ok(Resources {
         cpu_millis: amount("availablecpu", cpu_millis)?,

@@ -215,7 +215,8 @@ impl ColoniesState {
 
     /// Sends the process if it is in the requested state, and again each time that it enters that state.
     async fn follow_process(&self, call: &SignedCall, to: &WebSocketSender) -> Result<(), SubscriptionEnd> {
-        let missing = ColoniesError::new(403, format!("Invalid process with Id {}", call.message.text("processid")));
+        let missing =
+            ColoniesError::new(403, format!("Invalid process with Id {}", call.message.text("processid")));
         let mut subscription = EventSubscription::new(self, call, self.colony_of_process(call))?;
         let target = requested_state(call)?;
         let (number, process) = self.authorized_process(call, missing).await?;
@@ -254,10 +255,19 @@ impl ColoniesState {
         let (colony, _) = self.check_member(call.signer, &name, true)?;
         subscription.confirm_colony(colony);
         loop {
-            let missed = || ColoniesError::new(503, "the subscription has fallen behind and missed processes; subscribe again");
+            let missed = || {
+                ColoniesError::new(
+                    503,
+                    "the subscription has fallen behind and missed processes; subscribe again",
+                )
+            };
             let event = subscription.next().await?.ok_or_else(missed)?;
             if let JobsEventKind::ProcessChanged {
-                process, executor_type: event_executor_type, state, is_ready, ..
+                process,
+                executor_type: event_executor_type,
+                state,
+                is_ready,
+                ..
             } = &event.kind
                 && *event_executor_type == executor_type
                 && *state == target
@@ -303,7 +313,9 @@ impl ColoniesState {
         let mut sent = 0;
         loop {
             self.check_still_authorized(call, process)?;
-            let entries = self.render_entries(process, channel, after + sent, ENTRIES_MAX, super::channels::PAGE_BYTES_MAX).await?;
+            let entries = self
+                .render_entries(process, channel, after + sent, ENTRIES_MAX, super::channels::PAGE_BYTES_MAX)
+                .await?;
             if entries.is_empty() {
                 return Ok(sent);
             }

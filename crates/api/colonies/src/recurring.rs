@@ -141,8 +141,9 @@ impl ColoniesState {
     }
 
     pub(super) async fn cron(&self, call: &SignedCall) -> HandlerResult {
-        let (colony, cron) =
-            self.authorized_object(call, "cronid", ColoniesError::new(500, "Failed to get cron, cron is nil")).await?;
+        let (colony, cron) = self
+            .authorized_object(call, "cronid", ColoniesError::new(500, "Failed to get cron, cron is nil"))
+            .await?;
         Ok(ResponsePayload::json(&self.render_cron(&colony, &cron).await?))
     }
 
@@ -169,7 +170,11 @@ impl ColoniesState {
         let awaited = awaited.and_then(|graph| jobs::get_graph(&self.handle.store().read(), graph));
         if awaited.is_none_or(|graph| graph.is_finished()) {
             let run = self.propose(call.signer, JobsAction::RunCron { cron: cron.number }).await;
-            run.map_err(|failure| failure.into_error_with(|rejection| matches!(rejection, JobsRejection::NotFound(_)).then(missing)))?;
+            run.map_err(|failure| {
+                failure.into_error_with(|rejection| {
+                    matches!(rejection, JobsRejection::NotFound(_)).then(missing)
+                })
+            })?;
         }
         self.cron_response(&colony, cron.number).await
     }
@@ -196,7 +201,8 @@ impl ColoniesState {
         let colony = new.colony.clone();
         let added = self.propose_object_write(call.signer, JobsAction::AddGenerator(new)).await;
         let number = added.map_err(|failure| {
-            failure.into_error_with(|rejection| exists_error(rejection, "Generator", &generator.name, &colony))
+            failure
+                .into_error_with(|rejection| exists_error(rejection, "Generator", &generator.name, &colony))
         })?;
         let stored = jobs::get(&self.handle.store().read(), number);
         let stored = stored
@@ -306,8 +312,9 @@ fn argument_bytes_max(trigger: u32) -> usize {
 }
 
 fn exists_error(rejection: &JobsRejection, kind: &str, name: &str, colony: &Name) -> Option<ColoniesError> {
-    matches!(rejection, JobsRejection::Exists(_))
-        .then(|| ColoniesError::bad_request(format!("{kind} with name <{name}> in Colony <{colony}> already exists")))
+    matches!(rejection, JobsRejection::Exists(_)).then(|| {
+        ColoniesError::bad_request(format!("{kind} with name <{name}> in Colony <{colony}> already exists"))
+    })
 }
 
 fn not_found_error(rejection: &JobsRejection, message: &str) -> Option<ColoniesError> {

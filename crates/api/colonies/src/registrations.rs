@@ -401,7 +401,11 @@ impl ColoniesState {
         Ok(objects::Function {
             functionid: self.object_id(stored.number),
             executorname: function.executor.to_string(),
-            executortype: if document.executortype.is_empty() { kind.to_string() } else { document.executortype.clone() },
+            executortype: if document.executortype.is_empty() {
+                kind.to_string()
+            } else {
+                document.executortype.clone()
+            },
             colonyname: colony.to_string(),
             funcname: function.name.to_string(),
             counter: function.calls,

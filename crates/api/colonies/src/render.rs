@@ -8,8 +8,8 @@ use quorate_colonies_wire::objects::{
     Attribute, GraphEdge, GraphNode, NodeData, NodeStyle, Position, ProcessGraph, attribute_type,
 };
 use quorate_models::jobs::{
-    self, GraphBody, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome,
-    ProcessState, Salt, StartInput,
+    self, GraphBody, ObjectId, ObjectNumber, Process, ProcessBody, ProcessOutcome, ProcessState, Salt,
+    StartInput,
 };
 use quorate_store::{BodyLocation, Tables};
 use serde::{Deserialize, Serialize};
@@ -88,7 +88,7 @@ impl ProcessSnapshot {
             body,
             outcomes: jobs::outcomes(tables, number),
             start_input: jobs::start_input(tables, &process),
-            
+
             attributes: jobs::attributes(tables, number),
             parents,
             children,
@@ -160,7 +160,11 @@ impl ColoniesState {
             processid: self.object_id(number),
             initiatorid: submitted.initiator.to_string(),
             initiatorname: submitted.initiator_name.as_str(),
-            assignedexecutorid: process.executor.and(process.last_assignee).map(|id| id.to_string()).unwrap_or_default(),
+            assignedexecutorid: process
+                .executor
+                .and(process.last_assignee)
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
             isassigned: process.executor.is_some(),
             state: process.state as i64,
             prioritytime: process.priority_time,
@@ -362,7 +366,7 @@ fn lay_out(
     graph: &jobs::ProcessGraph,
     initiator: &GraphBody,
     members: &[DiagramNode],
-    ) -> ProcessGraph {
+) -> ProcessGraph {
     let nodes: HashMap<ObjectNumber, &DiagramNode> = members.iter().map(|node| (node.number, node)).collect();
     let ids: HashMap<ObjectNumber, String> =
         nodes.keys().map(|number| (*number, shared.object_id(*number))).collect();

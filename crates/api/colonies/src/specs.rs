@@ -98,7 +98,10 @@ pub(super) fn jobs(workflow: WorkflowSpec, node_status: u16) -> Result<Vec<JobSp
     let mut indexes = HashMap::new();
     for (index, spec) in functionspecs.iter().enumerate() {
         if spec.nodename.is_empty() {
-            return Err(ColoniesError::new(node_status, "Nodename is missing, check function spec for errors"));
+            return Err(ColoniesError::new(
+                node_status,
+                "Nodename is missing, check function spec for errors",
+            ));
         }
         if indexes.insert(spec.nodename.clone(), index as u32).is_some() {
             return Err(ColoniesError::new(node_status, format!("Duplicate nodename: {}", spec.nodename)));
@@ -193,7 +196,7 @@ mod tests {
     #[test]
     fn invalid_workflows_are_rejected() {
         let converted = jobs(workflow(&[("c", &["a", "b", "a"]), ("a", &[]), ("b", &["a"])]), 400)
-.expect("the workflow is valid");
+            .expect("the workflow is valid");
         assert_eq!(
             converted.iter().map(|job| job.parents.clone()).collect::<Vec<_>>(),
             [vec![1, 2], vec![], vec![1]]

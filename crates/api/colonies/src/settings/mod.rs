@@ -136,7 +136,8 @@ fn read_api_host(lookup: EnvLookup<'_>, warnings: &mut Vec<String>) -> String {
 }
 
 fn read_api_port(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<u16, String> {
-    let name = ["COLONIES_SERVER_HTTP_PORT", "COLONIES_SERVER_PORT"].into_iter().find(|name| lookup(name).is_some());
+    let name =
+        ["COLONIES_SERVER_HTTP_PORT", "COLONIES_SERVER_PORT"].into_iter().find(|name| lookup(name).is_some());
     match (flags.port, name) {
         (Some(port), _) => Ok(port),
         (None, Some(name)) => Ok(number(lookup, name)?.unwrap_or(PORT_DEFAULT)),
@@ -187,7 +188,7 @@ fn read_policy(flags: &ServerStartFlags, lookup: EnvLookup<'_>) -> Result<Cluste
     if let Some(secs) = number(lookup, "COLONIES_STALE_EXECUTOR_DURATION")? {
         policy.stale_after_secs = secs;
     }
-    
+
     if let Some(closed_max) = number(lookup, "COLONIES_RETENTION_PROCESSES")? {
         policy.closed_max = closed_max;
     }
@@ -268,7 +269,8 @@ fn tls(
 ) -> Result<TlsSettings, String> {
     if !is_tls_enabled(flags, lookup)? {
         if flags.tls_cert.is_some() {
-            warnings.push("--tlscert has no effect, because --insecure or COLONIES_TLS turns TLS off".to_owned());
+            warnings
+                .push("--tlscert has no effect, because --insecure or COLONIES_TLS turns TLS off".to_owned());
         }
         return Ok(TlsSettings::default());
     }
@@ -355,14 +357,20 @@ mod tests {
     fn read_with(flags: &ServerStartFlags, words: &str) -> Result<ColoniesStartup, String> {
         read(flags, &|name| {
             let name = name.strip_prefix("COLONIES_").unwrap_or(name);
-            words.split_whitespace().find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+            words
+                .split_whitespace()
+                .find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
         })
     }
 
     #[test]
     fn helm_chart_starts_only_if_its_hook_is_harmless() {
-        let flags =
-            ServerStartFlags { port: None, insecure: false, data_dir: Some("/var/run/etcd".into()), ..flags() };
+        let flags = ServerStartFlags {
+            port: None,
+            insecure: false,
+            data_dir: Some("/var/run/etcd".into()),
+            ..flags()
+        };
         let chart = "TLS=false SERVER_PORT=80 TLSCERT=/run/secrets/tls/tls.crt TLSKEY=/run/secrets/tls/tls.key \
                      EXCLUSIVE_ASSIGN=false RETENTION=false RETENTION_POLICY=604800 KUBERNETES_SERVICE_HOST=k";
         assert!(read_with(&flags, chart).is_err_and(|error| error.contains("preStop")));
@@ -385,7 +393,8 @@ mod tests {
 
     #[test]
     fn request_for_tls_is_never_dropped() {
-        for words in ["SERVER_HTTP_TLS=true", "SERVER_TLS=true", "TLS=false SERVER_HTTP_TLS=true", "TLS=true"] {
+        for words in ["SERVER_HTTP_TLS=true", "SERVER_TLS=true", "TLS=false SERVER_HTTP_TLS=true", "TLS=true"]
+        {
             assert!(read_with(&flags(), words).is_err_and(|error| error.contains("TLS")), "{words}");
         }
     }

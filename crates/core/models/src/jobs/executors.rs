@@ -68,7 +68,13 @@ pub(super) fn set_executor_approval(
         if colonies::is_member(context.tables, ObjectKind::Executor, executor.value.id, colony) {
             return Err(JobsRejection::Exists(ObjectKind::Executor).into());
         }
-        colonies::register_identity(context.tables, ObjectKind::Executor, executor.value.id, colony, executor.number);
+        colonies::register_identity(
+            context.tables,
+            ObjectKind::Executor,
+            executor.value.id,
+            colony,
+            executor.number,
+        );
     }
     let state = if approved { ExecutorState::Approved } else { ExecutorState::Rejected };
     objects::update(context.tables, executor.number, &Executor { state, ..executor.value });

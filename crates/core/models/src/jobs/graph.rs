@@ -69,7 +69,9 @@ impl ProcessGraph {
             () if self.aborted_as == Some(ProcessState::Cancelled) => ProcessState::Cancelled,
             () if failed > 0 => ProcessState::Failed,
             () if cancelled > 0 => ProcessState::Cancelled,
-            () if running > 0 || (waiting > 0 && (successful > 0 || self.started > 0)) => ProcessState::Running,
+            () if running > 0 || (waiting > 0 && (successful > 0 || self.started > 0)) => {
+                ProcessState::Running
+            }
             () if waiting > 0 => ProcessState::Waiting,
             () => ProcessState::Successful,
         }

@@ -55,7 +55,12 @@ fn marker(tables: &Tables, prefix: &[u8]) -> Option<RemovalBound> {
 }
 
 /// Returns the markers for one state of a list and for all of its states.
-fn markers(tables: &Tables, kind: ListKind, colony: ObjectNumber, state: ProcessState) -> impl Iterator<Item = RemovalBound> {
+fn markers(
+    tables: &Tables,
+    kind: ListKind,
+    colony: ObjectNumber,
+    state: ProcessState,
+) -> impl Iterator<Item = RemovalBound> {
     let prefix = list_prefix(kind, colony, state);
     [marker(tables, &prefix), marker(tables, &prefix[..prefix.len() - 1])].into_iter().flatten()
 }

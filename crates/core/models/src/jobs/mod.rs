@@ -70,7 +70,9 @@ mod tasks;
 mod timer;
 mod workflows;
 
-pub use access::{AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner, is_in_colony};
+pub use access::{
+    AccessDenied, ColonyMember, check_colony_owner, check_member, check_server_owner, is_in_colony,
+};
 pub use aliases::{id_of, number_by_alias};
 pub use apply_context::STEP_WORK_MAX;
 pub use attributes::{attribute_id, process_of_attribute};
@@ -103,9 +105,10 @@ pub use objects::{
 pub use policy::{JobsPolicy, policy};
 pub use process::{Process, ProcessBody, ProcessLimits, ProcessState, ProcessTags};
 pub use query::{
-    ColonyCounts, JobsMeta, ListFilter, attributes, counts, get_graph, get_process, graph_and_body,
-    edge_count, graph_size, members_of_graph, meta, outcome, outcomes, parents_and_children, process_and_body, process_part_count, start_input,
-    visible_graph, visible_process, visit_graphs, visit_processes,
+    ColonyCounts, JobsMeta, ListFilter, attributes, counts, edge_count, get_graph, get_process,
+    graph_and_body, graph_size, members_of_graph, meta, outcome, outcomes, parents_and_children,
+    process_and_body, process_part_count, start_input, visible_graph, visible_process, visit_graphs,
+    visit_processes,
 };
 pub use queues::{Placement, Resources, has_work, targets};
 pub use result::{JobsRejection, JobsResult};

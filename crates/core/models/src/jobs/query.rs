@@ -16,11 +16,11 @@ use super::ids::{Identity, ObjectNumber, Salt};
 use super::indexes::{ListKind, list_prefix, listed_number};
 use super::process::{Process, ProcessState, ProcessTags};
 use super::queues::sortable_bytes;
-use super::{hiding, rows};
 use super::scan::{KeyRange, ScanCursor};
 use super::tables::{
     JOBS_ATTRIBUTES, JOBS_GRAPHS, JOBS_INPUTS, JOBS_LISTS, JOBS_META, JOBS_OUTCOMES, JOBS_PROCESSES,
 };
+use super::{hiding, rows};
 
 /// The cluster-wide state of the jobs model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,8 +80,9 @@ pub fn visible_process(tables: &Tables, number: ObjectNumber) -> Option<Process>
 /// Returns a workflow, unless it has been removed.
 #[must_use]
 pub fn visible_graph(tables: &Tables, number: ObjectNumber) -> Option<ProcessGraph> {
-    get_graph(tables, number)
-        .filter(|graph| colony_exists(tables, graph.colony) && !hiding::is_graph_hidden(tables, number, graph))
+    get_graph(tables, number).filter(|graph| {
+        colony_exists(tables, graph.colony) && !hiding::is_graph_hidden(tables, number, graph)
+    })
 }
 
 /// Returns the location of the [`StartInput`](super::StartInput) that a process receives, if any.

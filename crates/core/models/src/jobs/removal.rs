@@ -20,8 +20,8 @@ use super::object_rows::{
     Snapshot, User,
 };
 use super::objects::{self, NamedObject, ObjectKind};
-use super::process::{Process, ProcessState};
 use super::policy::policy;
+use super::process::{Process, ProcessState};
 use super::query::{errors_key, get_graph, get_process};
 use super::result::{JobsRejection, JobsResult};
 use super::rows::{self, Name};
@@ -156,7 +156,8 @@ impl ListRemoval {
             while let Some(key) = rows::next_key(context.tables, JOBS_LISTS, &self.prefix, &self.from) {
                 context.spend(1)?;
                 let number = listed_number(&key);
-                self.has_removed |= number <= self.bound.through && delete_listed(context, number, key[0], self.bound);
+                self.has_removed |=
+                    number <= self.bound.through && delete_listed(context, number, key[0], self.bound);
                 self.from = rows::successor(key);
             }
             if !(self.spans_states && std::mem::take(&mut self.has_removed)) {
@@ -168,9 +169,15 @@ impl ListRemoval {
 }
 
 /// Removes a workflow, or a process that belongs to none, if `bound` selects it. Returns whether it did.
-fn delete_listed(context: &mut ApplyContext<'_>, number: ObjectNumber, list_kind: u8, bound: RemovalBound) -> bool {
+fn delete_listed(
+    context: &mut ApplyContext<'_>,
+    number: ObjectNumber,
+    list_kind: u8,
+    bound: RemovalBound,
+) -> bool {
     if list_kind == ListKind::Graph as u8 {
-        let graph = get_graph(context.tables, number).filter(|graph| bound.selects(number, graph.entered_state));
+        let graph =
+            get_graph(context.tables, number).filter(|graph| bound.selects(number, graph.entered_state));
         graph.map(|graph| delete_graph(context, number, &graph)).is_some()
     } else {
         let process = get_process(context.tables, number)
@@ -275,13 +282,18 @@ fn delete_object(context: &mut ApplyContext<'_>, kind: ObjectKind, number: Objec
         ObjectKind::Colony => unreachable!("a colony does not belong to a colony"),
         ObjectKind::Executor => {
             if let Some(executor) = take::<Executor>(context, number) {
-                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::Executor, executor.id, executor.colony));
+                context.tables.remove(
+                    JOBS_IDENTITIES,
+                    &access::identity_key(ObjectKind::Executor, executor.id, executor.colony),
+                );
                 leases::drop_lease(context.tables, executor.colony, number);
             }
         }
         ObjectKind::User => {
             if let Some(user) = take::<User>(context, number) {
-                context.tables.remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::User, user.id, user.colony));
+                context
+                    .tables
+                    .remove(JOBS_IDENTITIES, &access::identity_key(ObjectKind::User, user.id, user.colony));
             }
         }
         ObjectKind::Cron => {

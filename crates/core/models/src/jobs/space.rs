@@ -108,8 +108,9 @@ pub(super) fn account_process(tables: &mut Tables, number: ObjectNumber, change:
     if key[..] < meter(tables).processes_before[..]
         && let Some(process) = get_process(tables, number).filter(|process| process.state.is_closed())
     {
-        let bytes =
-            accounted_bytes(tables, JOBS_PROCESSES, &key) + accounted_bytes(tables, JOBS_OUTCOMES, &key) + accounted_bytes(tables, JOBS_OUTCOMES, &super::query::errors_key(number));
+        let bytes = accounted_bytes(tables, JOBS_PROCESSES, &key)
+            + accounted_bytes(tables, JOBS_OUTCOMES, &key)
+            + accounted_bytes(tables, JOBS_OUTCOMES, &super::query::errors_key(number));
         adjust_total(tables, process.colony, bytes + process.attribute_bytes, change);
     }
 }

@@ -133,7 +133,12 @@ pub(super) fn advance_graph(
 fn abort(context: &mut ApplyContext<'_>, graph: ObjectNumber, state: ProcessState) {
     let Some(before) = get_graph(context.tables, graph) else { return };
     if before.aborted_as != Some(ProcessState::Cancelled) {
-        indexes::change_graph(context, graph, &before, ProcessGraph { aborted_as: Some(state), ..before.clone() });
+        indexes::change_graph(
+            context,
+            graph,
+            &before,
+            ProcessGraph { aborted_as: Some(state), ..before.clone() },
+        );
     }
     Task::EndMembers(Cascade { graph, state, next: 0 }).start(context, before.colony);
 }
@@ -168,7 +173,9 @@ pub(super) struct Cascade {
 impl Cascade {
     pub fn run(&mut self, context: &mut ApplyContext<'_>) -> StepResult {
         let final_state = self.state;
-        let ends = |state: ProcessState| !(state.is_closed() || (planted!(SpareRunningSteps) && state == ProcessState::Running));
+        let ends = |state: ProcessState| {
+            !(state.is_closed() || (planted!(SpareRunningSteps) && state == ProcessState::Running))
+        };
         // An expiring lease fails many processes at once. Without this check, each would scan the whole
         // workflow.
         let counts = get_graph(context.tables, self.graph).unwrap_or_default().counts;

@@ -150,7 +150,10 @@ fn removal_by_state_spares_a_process_that_enters_the_state_later() {
     machine.apply_ok(OWNER, JobsAction::RemoveProcesses(cancelled));
     let (colony, index) = (colony_number(&machine, COLONY), LogIndex(machine.log_index));
     let unfinished = |data| jobs::unfinished_removals(&machine.store.read(), colony, data);
-    assert_eq!([jobs::RemovedData::Processes, jobs::RemovedData::Objects].map(unfinished), [vec![index], vec![]]);
+    assert_eq!(
+        [jobs::RemovedData::Processes, jobs::RemovedData::Objects].map(unfinished),
+        [vec![index], vec![]]
+    );
     machine.apply_ok(USER, JobsAction::Cancel { process: spared });
     assert_eq!(listed(&machine, ProcessState::Cancelled), [spared]);
     machine.finish_tasks();
@@ -163,7 +166,8 @@ fn removed_processes_and_workflows_do_not_return_when_they_time_out() {
     for are_workflows in [false, true] {
         let mut machine = JobsMachine::new(0);
         let rows = machine.rows();
-        let hasty = JobSpec { limits: ProcessLimits { wait_secs: 1, run_secs: -1, retries: 0 }, ..job("worker") };
+        let hasty =
+            JobSpec { limits: ProcessLimits { wait_secs: 1, run_secs: -1, retries: 0 }, ..job("worker") };
         let waiting = Selection::All { colony: name(COLONY), state: Some(ProcessState::Waiting) };
         let (submit, remove) = if are_workflows {
             let jobs = vec![hasty, job("worker")];
