@@ -12,3 +12,4 @@ pub mod eventstore;
 pub mod gateway;
 pub mod server;
 mod snet;
+pub mod start;
