@@ -242,12 +242,11 @@ impl Api for Etcd3Api {
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             shared.start_tasks();
         }
-        let watch_hub = watch::WatchHub::start(&shared);
         let key_waiters = key_waiters::KeyWaiters::start(&shared.handle);
         Arc::new(Etcd3Handler(Arc::new(Etcd3Thread {
             shared,
             visible,
-            watch_hub,
+            watch_hubs: Arc::default(),
             key_waiters,
             stopping: stopping.clone(),
         })))
@@ -259,7 +258,7 @@ impl Api for Etcd3Api {
 struct Etcd3Thread {
     shared: Arc<Etcd3State>,
     visible: tokio::sync::watch::Receiver<VisibleState>,
-    watch_hub: Arc<watch::WatchHub>,
+    watch_hubs: Arc<watch::WatchHubs>,
     key_waiters: Arc<key_waiters::KeyWaiters>,
     stopping: ShutdownSignal,
 }

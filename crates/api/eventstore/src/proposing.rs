@@ -17,6 +17,14 @@ use super::error::{EventStoreError, STOPPED};
 
 /// An append whose records total more than this is uploaded in chunks.
 const RECORD_BYTES_INLINE_MAX: usize = 1 << 20;
+/// The most that appending one event costs, in rows read: it may create a stream and several virtual streams.
+const COST_PER_EVENT: u64 = 150;
+
+/// Returns an upper bound on the cost of `append`. Knowing it keeps pipelined appends in their order.
+fn append_cost(append: &AppendCommand) -> u64 {
+    let events: usize = append.writes.iter().map(|write| write.events.len().max(1)).sum();
+    (events + append.checks.len()) as u64 * COST_PER_EVENT
+}
 
 /// Checks that an encoded command decodes. This enforces the log's limits on names and lists for every
 /// protocol.
@@ -41,7 +49,15 @@ impl EventStoreState {
             Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
                 Box::pin(self.propose_large(authorization, append)).await?
             }
-            _ => self.propose_encoded(validate_encoded(encode_authorized(authorization, command))?).await?,
+            Command::Append(append) => {
+                let encoded = validate_encoded(encode_authorized(authorization, command))?;
+                self.propose_append(encoded, append).await?
+            }
+            _ => {
+                let encoded = validate_encoded(encode_authorized(authorization, command))?;
+                let applied = fairness::propose::<Streams>(&self.handle, encoded).await;
+                applied.map_err(|error| self.proposal_error(error))?.reply
+            }
         };
         match reply {
             StreamsResult::Upload(_) => Err(RequestError::ChunkLost.into()),
@@ -62,8 +78,13 @@ impl EventStoreState {
         }
     }
 
-    async fn propose_encoded(&self, command: Bytes) -> Result<StreamsResult, EventStoreError> {
-        let applied = fairness::propose::<Streams>(&self.handle, command).await;
+    async fn propose_append(
+        &self,
+        encoded: Bytes,
+        append: &AppendCommand,
+    ) -> Result<StreamsResult, EventStoreError> {
+        let applied =
+            fairness::propose_with_cost::<Streams>(&self.handle, encoded, append_cost(append)).await;
         Ok(applied.map_err(|error| self.proposal_error(error))?.reply)
     }
 
@@ -83,7 +104,7 @@ impl EventStoreState {
             validate_encoded(encode_authorized(&authorization, &command))
         });
         let encoded = encoded.await.map_err(|_| STOPPED)?;
-        let reply = self.propose_encoded(encoded?).await?;
+        let reply = self.propose_append(encoded?, append).await?;
         if let StreamsResult::Done { .. } | StreamsResult::Rejected { .. } = reply {
             permit.finish();
         }

@@ -25,6 +25,9 @@ const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
 pub(super) const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of reads and catch-up subscriptions in progress. Clients that have few may exceed it.
 const STREAMING_CALLS_MAX: usize = 32_768;
+/// The maximum number of consumers of persistent subscriptions on one node. Clients that have few may exceed it.
+/// One user cannot reach the cluster's limit through seven nodes.
+const CONSUMERS_MAX: usize = quorate_models::streams::subscriptions::ALL_CONSUMERS_MAX / 8;
 
 impl From<BudgetExceeded> for EventStoreError {
     fn from(error: BudgetExceeded) -> Self {
@@ -38,6 +41,8 @@ pub(super) struct ResponseBudget {
     memory: MemoryBudget,
     /// One unit for each streaming call, which bounds the memory that calls hold without being counted.
     calls: MemoryBudget,
+    /// One unit for each consumer.
+    consumers: MemoryBudget,
 }
 
 /// The memory of a page of events that is being assembled.
@@ -53,7 +58,11 @@ impl ResponseBudget {
     }
 
     fn with_bytes_max(bytes_max: usize) -> Self {
-        Self { memory: MemoryBudget::new(bytes_max), calls: MemoryBudget::new(STREAMING_CALLS_MAX) }
+        Self {
+            memory: MemoryBudget::new(bytes_max),
+            calls: MemoryBudget::new(STREAMING_CALLS_MAX),
+            consumers: MemoryBudget::new(CONSUMERS_MAX),
+        }
     }
 
     /// Counts a streaming call for as long as the returned value lives.
@@ -62,6 +71,17 @@ impl ResponseBudget {
             let message = format!(
                 "Server Is Too Busy: this node serves {STREAMING_CALLS_MAX} reads and subscriptions; end \
                  some of them, or use another node"
+            );
+            Status::with(Code::Unavailable, message).into()
+        })
+    }
+
+    /// Counts a consumer of a persistent subscription for as long as the returned value lives.
+    pub fn admit_consumer(&self) -> Result<MemoryReservation, EventStoreError> {
+        self.consumers.reserve_exactly(1).map_err(|_| {
+            let message = format!(
+                "Server Is Too Busy: this node serves {CONSUMERS_MAX} consumers of persistent subscriptions; \
+                 disconnect some of them, or use another node"
             );
             Status::with(Code::Unavailable, message).into()
         })
@@ -156,10 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn streaming_calls_are_limited() {
+    fn streaming_calls_and_consumers_are_limited() {
         let budget = ResponseBudget::new(0);
         let calls: Vec<_> = (0..=STREAMING_CALLS_MAX).map_while(|_| budget.admit_call().ok()).collect();
         assert_eq!(calls.len(), STREAMING_CALLS_MAX);
+        let consumers: Vec<_> = (0..=CONSUMERS_MAX).map_while(|_| budget.admit_consumer().ok()).collect();
+        assert_eq!(consumers.len(), CONSUMERS_MAX);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
-use quorate_models::{ChangeFeeds, LeaderState, Model, RegisteredModel, keys, tree};
+use quorate_models::{BudgetShare, ChangeFeeds, LeaderState, Model, RegisteredModel, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
 use quorate_replica::joining::JoinPolicy;
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
@@ -212,20 +212,22 @@ impl MemberHandle {
         &self,
         command: Bytes,
     ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
-        self.propose_metered::<M>(command).await.map(|metered| metered.applied)
+        self.propose_metered::<M>(command, BudgetShare::FULL).await.map(|metered| metered.applied)
     }
 
-    /// Like [`Self::propose`], but also returns the cost of applying the command.
+    /// Like [`Self::propose`], but grants the command only `share` of the work budget, and also returns the cost
+    /// of applying it. A command that is sent in chunks always has the whole budget.
     pub async fn propose_metered<M: RegisteredModel>(
         &self,
         command: Bytes,
+        share: BudgetShare,
     ) -> Result<MeteredResult<M::CommandResult>, RequestError> {
         check_size(command.len(), self.shared.request_bytes_max)?;
         let MeteredResult { applied, cost } = if command.len() > COMMAND_BYTES_MAX {
             // Boxed so that the future for small commands stays small.
             Box::pin(self.propose_large(M::ID, command)).await?
         } else {
-            self.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await?
+            self.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, share, command }).await?
         };
         Ok(MeteredResult { applied: into_model_result::<M>(applied), cost })
     }

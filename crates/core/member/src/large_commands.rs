@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_models::staged::{self, COMMAND_BYTES_MAX, ChunkedCommand, Staged};
-use quorate_models::{CommandResult as ModelReply, ModelId, RegisteredModel};
+use quorate_models::{BudgetShare, CommandResult as ModelReply, ModelId, RegisteredModel};
 use quorate_replica::pipeline::LogInput;
 use quorate_replica::{AppliedResult, ProposalResult, RequestError};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -70,7 +70,12 @@ impl Drop for ChunkPermit<'_> {
         let Some((model, command)) = self.abort.take() else { return };
         let seq = self.handle.shared.sequence.fetch_add(1, Ordering::Relaxed);
         // If the abort command is lost, the staged chunks expire instead.
-        let _ = self.handle.shared.log.inbox.push(LogInput::Propose { seq, model, command });
+        let _ = self.handle.shared.log.inbox.push(LogInput::Propose {
+            seq,
+            model,
+            share: BudgetShare::FULL,
+            command,
+        });
     }
 }
 
@@ -98,7 +103,11 @@ impl ChunkPermit<'_> {
         &self,
         command: Bytes,
     ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
-        match self.handle.submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, command }).await {
+        match self
+            .handle
+            .submit_proposal(|seq| LogInput::Propose { seq, model: M::ID, share: BudgetShare::FULL, command })
+            .await
+        {
             Err(RequestError::TimedOut | RequestError::LeaderChanged) => Err(RequestError::ChunkLost),
             outcome => outcome.map(|metered| into_model_result::<M>(metered.applied)),
         }
@@ -153,7 +162,12 @@ impl MemberHandle {
         // is applied.
         let commit = tokio::task::spawn_blocking(move || chunked.commit(blob)).await;
         let commit = commit.map_err(|_| RequestError::ChunkLost)?;
-        let input = |seq| LogInput::Propose { seq, model: ModelId::STAGED, command: commit };
+        let input = |seq| LogInput::Propose {
+            seq,
+            model: ModelId::STAGED,
+            share: BudgetShare::FULL,
+            command: commit,
+        };
         let timeout = timeout + Duration::from_secs(seconds);
         let metered = self.send_and_wait(|waiting| &mut waiting.proposals, input, timeout).await?;
         permit.finish();

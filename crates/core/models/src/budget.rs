@@ -6,6 +6,8 @@
 //!   identical on all members are counted, and an attempt that had to load something is not counted at all.
 //! - A command is rejected only while it can be undone completely, that is, until one of its slices has
 //!   changed the tables. Up to and including that slice, all slices share one budget.
+//! - A command that has only a [`BudgetShare`] is never applied in part: it completes within that share, or it
+//!   is rejected.
 //! - A command that cannot be rejected runs to completion. If it exceeds the budget, that is reported as an
 //!   *overrun*, and is a bug in its model.
 
@@ -42,6 +44,49 @@ static COUNTED_TABLES: [bool; 256] = {
     counted
 };
 
+/// The part of the work budget that a log entry grants its command: the budget halved some number of times.
+///
+/// A client may have many commands in flight only if each has a small share, which bounds how long they can
+/// delay others. The default is the whole budget.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BudgetShare {
+    halvings: u8,
+}
+
+impl BudgetShare {
+    pub const FULL: Self = Self { halvings: 0 };
+    /// Enough for an ordinary put or compare-and-swap.
+    pub const SMALLEST: Self = Self { halvings: 13 };
+
+    /// Returns the budget halved this many times, or `None` if that is less than [`Self::SMALLEST`].
+    #[must_use]
+    pub fn from_halvings(halvings: u8) -> Option<Self> {
+        (halvings <= Self::SMALLEST.halvings).then_some(Self { halvings })
+    }
+
+    #[must_use]
+    pub fn halvings(self) -> u8 {
+        self.halvings
+    }
+
+    /// Returns this share doubled `times` times, but at most the whole budget.
+    #[must_use]
+    pub fn doubled(self, times: u8) -> Self {
+        Self { halvings: self.halvings.saturating_sub(times) }
+    }
+
+    /// Returns this share of `budget`.
+    #[must_use]
+    pub fn of(self, budget: Work) -> Work {
+        Work {
+            rows_read: budget.rows_read >> self.halvings,
+            bytes_read: budget.bytes_read >> self.halvings,
+            rows_written: budget.rows_written >> self.halvings,
+            bytes_written: budget.bytes_written >> self.halvings,
+        }
+    }
+}
+
 /// The reason why a command that is in the log was rejected, independently of its model. All members reject
 /// it alike, and it changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +96,9 @@ pub enum ApplyRejection {
          requests"
     )]
     OverBudget { kind: WorkKind, limit: u64 },
+    /// The command needs more than its [`BudgetShare`]. The member that proposed it tries a larger one.
+    #[error("request exceeds its share of the work budget; nothing was changed; retry it")]
+    OverShare,
     /// The members could not apply the command, and the cluster has skipped its entry.
     #[error(
         "the request triggered a bug in Quorate and had no effect; do not retry it. The members' logs have \
@@ -64,6 +112,7 @@ pub enum ApplyRejection {
 pub struct CommandBudget {
     limits: Work,
     used: Work,
+    is_partial_share: bool,
     can_reject: bool,
     has_overrun: bool,
     is_restarting: bool,
@@ -80,12 +129,22 @@ impl CommandBudget {
     /// Creates the budget for a command whose encoding has `command_bytes` bytes.
     #[must_use]
     pub fn new(budget: Work, command_bytes: usize) -> Self {
+        Self::with_share(budget, BudgetShare::FULL, command_bytes)
+    }
+
+    /// Like [`Self::new`], for a command that has only `share` of the budget.
+    #[must_use]
+    pub fn with_share(budget: Work, share: BudgetShare, command_bytes: usize) -> Self {
         let bytes = BYTES_PER_COMMAND_BYTE * command_bytes as u64;
-        let limits =
-            budget.saturating_add(Work { bytes_read: bytes, bytes_written: bytes, ..Work::default() });
+        let limits = share.of(budget).saturating_add(Work {
+            bytes_read: bytes,
+            bytes_written: bytes,
+            ..Work::default()
+        });
         Self {
             limits,
             used: Work::default(),
+            is_partial_share: share != BudgetShare::FULL,
             can_reject: true,
             has_overrun: false,
             is_restarting: false,
@@ -128,6 +187,9 @@ impl CommandBudget {
 
     fn reject(&mut self, work: Work, kind: WorkKind) -> ApplyRejection {
         self.used = self.used.saturating_add(work);
+        if self.is_partial_share {
+            return ApplyRejection::OverShare;
+        }
         ApplyRejection::OverBudget { kind, limit: self.limits.get(kind) }
     }
 }
@@ -159,9 +221,12 @@ pub(crate) fn apply_within_budget<M: Model>(
         }
     };
     let work = tables.step_work();
+    // After a slice with changes the command could no longer be rejected, and would outgrow its share.
+    let would_continue = matches!(step, ApplyStep::More) && tables.step_has_changes();
+    let outgrown = (would_continue && cursor.budget.is_partial_share).then_some(WorkKind::RowsWritten);
     if matches!(step, ApplyStep::NeedBodies(_)) {
         debug_assert!(!tables.step_has_changes(), "a slice that needs bodies must change nothing");
-    } else if let Some(kind) = cursor.budget.exceeded_limit(work) {
+    } else if let Some(kind) = cursor.budget.exceeded_limit(work).or(outgrown) {
         tables.roll_back_step();
         model.restore_after_rollback(tables);
         return Err(cursor.budget.reject(work, kind));

@@ -35,7 +35,7 @@ pub use auth_records::{
     AUTH_LIST_MAX, AUTH_NAME_BYTES_MAX, AUTH_PASSWORD_BYTES_MAX, AUTH_RECORDS_MAX, AuthRevision,
     Authorization,
 };
-pub use budget::{ApplyRejection, CommandBudget, WORK_BUDGET};
+pub use budget::{ApplyRejection, BudgetShare, CommandBudget, WORK_BUDGET};
 pub use feed::EventsEvicted;
 pub use model::{CommandKind, FeatureVersion, LeaderState, Model, ModelId, NoQuery, TableSpec};
 pub use registry::{

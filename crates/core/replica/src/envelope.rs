@@ -1,15 +1,15 @@
 //! The envelope around a command in the log, which records its model, origin and timestamps.
 //!
-//! The layout is little-endian (see `docs/formats/entry.md`): version u8 = 1 | flags u8 = 0 | model u16 |
+//! The layout is little-endian (see `docs/formats/entry.md`): version u8 = 1 | budget share u8 | model u16 |
 //! origin member u64 | origin start u64 | origin sequence u64 | cluster time u64 | wall time u64 | command
 //! bytes.
 //!
-//! `flags` is reserved for the principal and its auth revision. A member that encounters an unknown version
-//! or flag stops applying and reports an error; it never skips an entry.
+//! A member that encounters an unknown version or share stops applying and reports an error; it never skips an
+//! entry.
 
 use bytes::{Bytes, BytesMut};
 use quorate_ids::{ClusterTime, MemberId, RequestOrigin, WallTime};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 
 use crate::fields::FieldWriter;
 
@@ -26,6 +26,7 @@ pub const COMMAND_BYTES_MAX: usize = quorate_consensus::MembershipEntry::CONTEXT
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     pub model: ModelId,
+    pub share: BudgetShare,
     pub origin: RequestOrigin,
     pub cluster_time: ClusterTime,
     pub wall_time: WallTime,
@@ -42,15 +43,17 @@ pub enum EnvelopeError {
          Quorate"
     )]
     Version(u8),
-    #[error("the entry has flags {0:#x}, which this binary does not support; run a newer version of Quorate")]
-    Flags(u8),
+    #[error(
+        "the entry has budget share {0}, which this binary does not support; run a newer version of Quorate"
+    )]
+    Share(u8),
 }
 
 impl Envelope {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut w = FieldWriter(BytesMut::with_capacity(HEADER_BYTES + self.command.len()));
-        w.u8(VERSION).u8(0).u16(self.model.0);
+        w.u8(VERSION).u8(self.share.halvings()).u16(self.model.0);
         w.u64(self.origin.member.0).u64(self.origin.run_id).u64(self.origin.seq);
         w.u64(self.cluster_time.0).u64(self.wall_time.0).raw(&self.command).finish()
     }
@@ -69,13 +72,12 @@ impl Envelope {
         if entry[0] != VERSION {
             return Err(EnvelopeError::Version(entry[0]));
         }
-        if entry[1] != 0 {
-            return Err(EnvelopeError::Flags(entry[1]));
-        }
+        let share = BudgetShare::from_halvings(entry[1]).ok_or(EnvelopeError::Share(entry[1]))?;
         let word =
             |at: usize| u64::from_le_bytes(entry[at..at + 8].try_into().expect("the slice has eight bytes"));
         Ok(Self {
             model: ModelId(u16::from_le_bytes([entry[2], entry[3]])),
+            share,
             origin: RequestOrigin { member: MemberId(word(4)), run_id: word(12), seq: word(20) },
             cluster_time: ClusterTime(word(28)),
             wall_time: WallTime(word(36)),
@@ -91,6 +93,7 @@ mod tests {
     fn sample() -> Envelope {
         Envelope {
             model: ModelId::KEYS,
+            share: BudgetShare::SMALLEST,
             origin: RequestOrigin { member: MemberId(7), run_id: 8, seq: 9 },
             cluster_time: ClusterTime(10),
             wall_time: WallTime(11),
@@ -104,13 +107,13 @@ mod tests {
     }
 
     #[test]
-    fn newer_version_and_unknown_flag_are_rejected() {
+    fn newer_version_and_unknown_share_are_rejected() {
         let mut bytes = sample().encode().to_vec();
         bytes[0] = 2;
         assert_eq!(Envelope::decode(&Bytes::from(bytes.clone())), Err(EnvelopeError::Version(2)));
         bytes[0] = 1;
-        bytes[1] = 4;
-        assert_eq!(Envelope::decode(&Bytes::from(bytes)), Err(EnvelopeError::Flags(4)));
+        bytes[1] = 14;
+        assert_eq!(Envelope::decode(&Bytes::from(bytes)), Err(EnvelopeError::Share(14)));
         assert_eq!(Envelope::decode(&Bytes::from_static(b"x")), Err(EnvelopeError::Truncated(1)));
     }
 }

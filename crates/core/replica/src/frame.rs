@@ -11,7 +11,7 @@ mod tests;
 use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, MemberIdentity, Term};
 use quorate_models::staged::COMMAND_BYTES_MAX;
-use quorate_models::{ModelId, Query, QueryResult};
+use quorate_models::{BudgetShare, ModelId, Query, QueryResult};
 
 use crate::command_kinds::FeatureVersion;
 use crate::peering::PeerToken;
@@ -81,7 +81,7 @@ pub struct ForwardedRequest {
 /// The payload of a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ForwardedBody {
-    Command { model: ModelId, command: Bytes },
+    Command { model: ModelId, share: BudgetShare, command: Bytes },
     Membership { request: Bytes },
 }
 

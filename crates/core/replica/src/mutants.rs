@@ -58,6 +58,8 @@ pub enum Mutant {
     ForgetFeatureVersions,
     /// Requests that are abandoned while there is no leader stay queued.
     KeepAbandonedRequests,
+    /// The leader grants a forwarded command the whole work budget instead of its share.
+    DropForwardedShare,
     /// The entries of a force-new-cluster recovery are committed before they are in the log.
     CommitBeforeEntries,
     /// A pending force-new-cluster recovery is not recorded on disk.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Revision, Term, TreeIndex, WallTime};
-use quorate_models::{Command, ModelId, jobs, keys, staged, streams, tree};
+use quorate_models::{BudgetShare, Command, ModelId, jobs, keys, staged, streams, tree};
 use quorate_replica::envelope::Envelope;
 
 use crate::FuzzOutcome;
@@ -35,7 +35,7 @@ pub fn command(model: ModelId, bytes: &Bytes) -> bool {
 fn envelope(model: ModelId, command: Bytes) -> Vec<u8> {
     let origin = RequestOrigin { member: MemberId(7), run_id: 8, seq: 9 };
     let (cluster_time, wall_time) = (ClusterTime(10), WallTime(11));
-    Envelope { model, origin, cluster_time, wall_time, command }.encode().to_vec()
+    Envelope { model, share: BudgetShare::FULL, origin, cluster_time, wall_time, command }.encode().to_vec()
 }
 
 /// Returns a transaction that uses every feature.

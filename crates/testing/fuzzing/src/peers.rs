@@ -7,7 +7,7 @@ use quorate_consensus::{
 };
 use quorate_ids::{ClusterId, Incarnation, LogIndex, MemberId, Term};
 use quorate_models::keys::{LeaseQuery, LeaseStatus};
-use quorate_models::{ModelId, QueryResult};
+use quorate_models::{BudgetShare, ModelId, QueryResult};
 use quorate_replica::frame::{
     FRAME_HEADER_BYTES, ForwardRejection, ForwardedBody, ForwardedRequest, Frame, Hello, Priority, SnapshotId,
 };
@@ -63,7 +63,7 @@ fn check_payload(frame: &Frame) {
             }
         }
         Frame::Forward { requests, .. } => requests.iter().for_each(|request| match &request.body {
-            ForwardedBody::Command { model, command } => {
+            ForwardedBody::Command { model, command, .. } => {
                 entries::command(*model, command);
             }
             ForwardedBody::Membership { request } => check_membership_request(request),
@@ -251,7 +251,10 @@ fn sample_frames() -> Vec<Frame> {
     let forwarded = |seq, body| ForwardedRequest { run_id: 3, seq, body };
     let txn = entries::sample_txn();
     let command = quorate_models::keys::encode(&quorate_models::keys::Command::Txn(txn));
-    let mut requests = vec![forwarded(1, ForwardedBody::Command { model: ModelId::KEYS, command })];
+    let mut requests = vec![forwarded(
+        1,
+        ForwardedBody::Command { model: ModelId::KEYS, share: BudgetShare::FULL, command },
+    )];
     requests.extend(
         (2..)
             .zip(sample_requests())

@@ -8,8 +8,8 @@ use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterId, ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, Term, WallTime};
 use quorate_models::staged::StagedResult;
 use quorate_models::{
-    ApplyCursor, ApplyStep, ChangeFeeds, Command, CommandBudget, CommandResult, EntryTimestamps,
-    LeaderStates, ModelId, Models, SLICE_RECORDS_MAX, TABLES, WORK_BUDGET, table_hashes,
+    ApplyCursor, ApplyRejection, ApplyStep, BudgetShare, ChangeFeeds, Command, CommandBudget, CommandResult,
+    EntryTimestamps, LeaderStates, ModelId, Models, SLICE_RECORDS_MAX, TABLES, WORK_BUDGET, table_hashes,
     tables_larger_than_memory,
 };
 use quorate_sim_allocator::{live_bytes, take_peak_bytes};
@@ -98,6 +98,8 @@ pub struct Applied {
     pub command_bytes: u64,
     /// Whether the result is a rejection.
     pub is_rejected: bool,
+    /// Whether the command was first rolled back because it needed more than a share of the budget.
+    pub has_exceeded_share: bool,
     /// Whether the command changed the hash of a replicated table.
     pub has_changes: bool,
     pub cost: Cost,
@@ -141,6 +143,11 @@ impl Machine {
 
     /// Applies a command as the next entry of the log.
     pub fn apply(&mut self, proposal: &Proposal, clock: Clock) -> Applied {
+        self.apply_with_share(proposal, BudgetShare::FULL, clock)
+    }
+
+    /// Like [`Self::apply`], but first tries the command with `share` of the budget, as a busy client does.
+    pub fn apply_with_share(&mut self, proposal: &Proposal, mut share: BudgetShare, clock: Clock) -> Applied {
         self.maintain_store();
         let timestamps = EntryTimestamps {
             index: self.next_index(),
@@ -150,14 +157,23 @@ impl Machine {
         };
         let (hashes, started) = (self.hashes(), thread_cpu_time());
         let (mut cost, mut current) = (Cost::default(), proposal.clone());
-        let mut command_bytes = 0;
+        let (mut command_bytes, mut has_exceeded_share) = (0, false);
         self.store.write().begin_command(timestamps.index);
         let (command, result) = loop {
-            command_bytes += current.bytes.len() as u64;
             let command = Command::decode(current.model, &current.bytes).expect("the command decodes");
-            let budget = CommandBudget::new(WORK_BUDGET, current.bytes.len());
-            let budget = if current.is_from_leader { budget.never_rejecting() } else { budget };
-            match self.run_steps(&command, &timestamps, budget, &mut cost) {
+            let budget = if current.is_from_leader {
+                CommandBudget::new(WORK_BUDGET, current.bytes.len()).never_rejecting()
+            } else {
+                CommandBudget::with_share(WORK_BUDGET, std::mem::take(&mut share), current.bytes.len())
+            };
+            let result = self.run_steps(&command, &timestamps, budget, &mut cost);
+            if matches!(result, CommandResult::Rejected(ApplyRejection::OverShare)) {
+                assert_eq!(self.hashes(), hashes, "a command that exceeded its share changed the tables");
+                (cost, has_exceeded_share) = (Cost::default(), true);
+                continue;
+            }
+            command_bytes += current.bytes.len() as u64;
+            match result {
                 CommandResult::Staged(StagedResult::Assembled(staged)) => {
                     (current.model, current.bytes) = (staged.model, staged.chunks.concat().into());
                 }
@@ -177,6 +193,7 @@ impl Machine {
             kind: proposal.kind,
             command_bytes,
             is_rejected,
+            has_exceeded_share,
             has_changes: self.hashes() != hashes,
             cost,
         }

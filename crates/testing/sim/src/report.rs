@@ -91,6 +91,7 @@ mod planted {
         ("ignore-peer-stalls", Mutant::Member(Member::IgnorePeerStalls)),
         ("campaign-while-stalled", Mutant::Member(Member::CampaignWhileStalled)),
         ("admit-every-join", Mutant::Member(Member::AdmitEveryJoin)),
+        ("drop-forwarded-share", Mutant::Member(Member::DropForwardedShare)),
         ("keep-abandoned-requests", Mutant::Member(Member::KeepAbandonedRequests)),
         ("commit-before-entries", Mutant::Member(Member::CommitBeforeEntries)),
         ("forget-force-new-cluster", Mutant::Member(Member::ForgetForceNewCluster)),
@@ -193,6 +194,7 @@ impl Mutant {
                         | Member::TrustOneVoteWrite
                         | Member::IgnoreBootstrapMismatch
                         | Member::KeepAbandonedRequests
+                        | Member::DropForwardedShare
                         | Member::KeepPanickedChanges
                         | Member::CountReplayAsFirstAttempt
                         | Member::ForgetFailedEntry

@@ -152,17 +152,17 @@ mod tests {
     #[test]
     fn format_flag_overrides_the_environment() {
         let lookup = |name: &str| (name == "ETCDCTL_WRITE_OUT").then(|| "json".to_owned());
-        let args = OutputArgs { output: None, hex: false };
+        let args = OutputArgs { output: None, json: false, hex: false };
         assert_eq!(
             args.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
             OutputFormat::Json
         );
-        let args = OutputArgs { output: Some(OutputFormat::Table), hex: false };
+        let args = OutputArgs { output: Some(OutputFormat::Table), json: false, hex: false };
         assert_eq!(
             args.printer(&lookup, OutputFormat::Simple).expect("valid options").output(),
             OutputFormat::Table
         );
-        let args = OutputArgs { output: None, hex: true };
+        let args = OutputArgs { output: None, json: false, hex: true };
         assert!(args.printer(&lookup, OutputFormat::Simple).is_err(), "--hex is rejected with JSON output");
         assert_eq!(
             args.printer(&|_| None, OutputFormat::Simple).expect("valid options").output(),

@@ -7,7 +7,6 @@
 //!   outdated auth revision.
 //! - A client is never rejected because this member has not caught up with the records.
 
-mod cost_hint;
 mod jwt;
 mod permissions;
 mod tokens;
@@ -291,6 +290,11 @@ impl CallContext<'_> {
         if permission.is_met(self.handle(), &caller) { Ok(Some(caller)) } else { Err(PERMISSION_DENIED) }
     }
 
+    /// Returns the caller's user name, if authentication is enabled and this member accepts its credentials.
+    pub fn authenticated_user(&self) -> Option<String> {
+        self.check_permission(&RequiredPermission::AnyUser).ok().flatten().map(|caller| caller.name)
+    }
+
     /// Returns whether the caller has valid credentials or needs none, according to this member's state.
     pub fn is_authenticated(&self) -> bool {
         self.check_permission(&RequiredPermission::AnyUser).is_ok()
@@ -347,12 +351,11 @@ impl Etcd3State {
         authorization: Option<&Authorization>,
         command: &Command,
     ) -> Result<keys::KeysResult, Status> {
-        let hint = cost_hint::cost_hint(command);
         let command = keys::encode_authorized(authorization, command);
         if command.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
         }
-        Ok(fairness::propose_with_hint::<Keys>(&self.handle, command, hint).await?.reply)
+        Ok(fairness::propose::<Keys>(&self.handle, command).await?.reply)
     }
 
     /// Proposes a command on behalf of the member itself.

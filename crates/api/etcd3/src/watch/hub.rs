@@ -1,4 +1,4 @@
-//! The watchers of all streams on one network thread.
+//! The watchers of one user's streams on one network thread.
 //!
 //! One task reads each revision from the change feed once and sends it to the matching watchers. The
 //! *feed* holds the recent revisions in memory. Older ones are read from the *history* in the tables.
@@ -66,7 +66,7 @@ pub struct CreateWatcher {
     pub reservation: MemoryReservation,
 }
 
-/// The watchers of one network thread.
+/// A set of watch streams that one task serves.
 pub struct WatchHub {
     shared: Arc<Etcd3State>,
     state: Mutex<HubState>,
@@ -129,8 +129,7 @@ struct BatchBounds {
 }
 
 impl WatchHub {
-    /// Spawns this thread's task on the current runtime.
-    pub fn start(shared: &Arc<Etcd3State>) -> Arc<Self> {
+    pub fn new(shared: &Arc<Etcd3State>) -> Self {
         let state = HubState {
             set: WatchSet::with_seed(shared.handle.feed().next_revision(), RandomState::new().hash_one(0)),
             targets: HashMap::new(),
@@ -139,10 +138,7 @@ impl WatchHub {
             progress_requests: BTreeSet::new(),
             authorized_at: AuthRevision(0),
         };
-        let hub =
-            Arc::new(Self { shared: Arc::clone(shared), state: Mutex::new(state), wake: Notify::new() });
-        tokio::spawn(Arc::clone(&hub).run(shared.handle.visible()));
-        hub
+        Self { shared: Arc::clone(shared), state: Mutex::new(state), wake: Notify::new() }
     }
 
     fn lock(&self) -> MutexGuard<'_, HubState> {
@@ -356,7 +352,8 @@ impl WatchHub {
         self.wake.notify_one();
     }
 
-    async fn run(self: Arc<Self>, mut visible: tokio::sync::watch::Receiver<VisibleState>) {
+    /// Delivers events until the member stops.
+    pub async fn run(self: Arc<Self>, mut visible: tokio::sync::watch::Receiver<VisibleState>) {
         let mut progress = tokio::time::interval(self.shared.config.watch_progress_interval);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         progress.reset();

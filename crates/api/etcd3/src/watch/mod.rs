@@ -1,11 +1,12 @@
 //! The `Watch` service, which streams changes to keys.
 //!
-//! One task per stream reads the client's requests. The network thread's [`WatchHub`] finds and sends the
-//! events for all of that thread's streams.
+//! One task per stream reads the client's requests. A hub finds and sends the events for all streams of one user
+//! on one network thread.
 
 mod batch;
 mod encode;
 mod hub;
+mod hubs;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,8 +29,9 @@ use super::errors::{CANCELED, NO_LEADER, STOPPED, Status, WATCH_COMPACTED, WATCH
 use super::metrics::CallMetrics;
 use super::requests::range_end;
 use hub::{CreateWatcher, StreamId, WatchPermission};
+use hubs::RunningHub;
 
-pub use hub::WatchHub;
+pub use hubs::WatchHubs;
 
 /// A stream that requires a leader ends after this many consecutive checks without one.
 const LEADERLESS_CHECKS_MAX: u32 = 3;
@@ -52,10 +54,12 @@ pub fn serve(
     let outgoing = Arc::new(outgoing);
     fairness::spawn(async move {
         let parked = Arc::new(Notify::new());
-        let stream = thread.watch_hub.open(Arc::clone(&outgoing), Arc::clone(&parked), reservation);
-        let mut task = WatchStreamTask { thread, head, outgoing, messages, metrics, stream };
+        let user = CallContext { thread: &thread, head: &head }.authenticated_user();
+        let hub = thread.watch_hubs.of(user.as_deref(), &thread.shared);
+        let stream = hub.open(Arc::clone(&outgoing), Arc::clone(&parked), reservation);
+        let mut task = WatchStreamTask { thread, hub, head, outgoing, messages, metrics, stream };
         let Err(status) = task.run(needs_leader, &parked).await;
-        task.thread.watch_hub.close(task.stream);
+        task.hub.close(task.stream);
         task.metrics.end(status.code);
         task.outgoing.finish(grpc::trailers(&status));
     });
@@ -65,6 +69,7 @@ pub fn serve(
 /// The task that reads the requests of one watch stream.
 struct WatchStreamTask {
     thread: Arc<Etcd3Thread>,
+    hub: Arc<RunningHub>,
     head: Parts,
     outgoing: Arc<BodySender>,
     messages: MessageReader<RequestBody>,
@@ -120,10 +125,10 @@ impl WatchStreamTask {
                     if !drained {
                         return Err(CANCELED);
                     }
-                    if self.thread.watch_hub.lacks_memory(self.stream) {
+                    if self.hub.lacks_memory(self.stream) {
                         tokio::time::sleep(MEMORY_RETRY_INTERVAL).await;
                     }
-                    self.thread.watch_hub.resume(self.stream);
+                    self.hub.resume(self.stream);
                 }
                 _ = leader_check.tick(), if needs_leader => {
                     let has_leader = self.thread.handle().status().leader.is_some();
@@ -140,10 +145,8 @@ impl WatchStreamTask {
         use pb::watch_request::RequestUnion;
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create, request_bytes).await,
-            Some(RequestUnion::CancelRequest(cancel)) => {
-                self.thread.watch_hub.cancel(self.stream, cancel.watch_id)
-            }
-            Some(RequestUnion::ProgressRequest(_)) => self.thread.watch_hub.request_progress(self.stream),
+            Some(RequestUnion::CancelRequest(cancel)) => self.hub.cancel(self.stream, cancel.watch_id),
+            Some(RequestUnion::ProgressRequest(_)) => self.hub.request_progress(self.stream),
             // etcd ignores a message without a known request, assuming that it comes from a future version.
             None => {}
         }
@@ -154,17 +157,15 @@ impl WatchStreamTask {
     async fn create(&mut self, request: pb::WatchCreateRequest, request_bytes: usize) {
         let watcher = match to_watcher(&request) {
             Ok(watcher) => watcher,
-            Err(reason) => return self.thread.watch_hub.reject(self.stream, reason),
+            Err(reason) => return self.hub.reject(self.stream, reason),
         };
         let call = CallContext { thread: &self.thread, head: &self.head };
         match call.authorize(&RequiredPermission::Read(&watcher.key, &watcher.end)).await {
-            Ok(_) if has_empty_range(&watcher) => {
-                self.thread.watch_hub.reject(self.stream, WATCH_EMPTY_RANGE)
-            }
+            Ok(_) if has_empty_range(&watcher) => self.hub.reject(self.stream, WATCH_EMPTY_RANGE),
             Ok(caller) => {
                 let reservation = match self.thread.shared.open_calls.reserve_watcher(request_bytes) {
                     Ok(reservation) => reservation,
-                    Err(status) => return self.thread.watch_hub.reject(self.stream, &status.message),
+                    Err(status) => return self.hub.reject(self.stream, &status.message),
                 };
                 let permission = caller.map(|caller| WatchPermission {
                     user: caller.name,
@@ -174,9 +175,9 @@ impl WatchStreamTask {
                 let pb::WatchCreateRequest { watch_id, progress_notify, fragment, .. } = request;
                 let create =
                     CreateWatcher { permission, watcher, watch_id, progress_notify, fragment, reservation };
-                self.thread.watch_hub.create(self.stream, create);
+                self.hub.create(self.stream, create);
             }
-            Err(status) => self.thread.watch_hub.reject(self.stream, &status.to_rpc_error_string()),
+            Err(status) => self.hub.reject(self.stream, &status.to_rpc_error_string()),
         }
     }
 }

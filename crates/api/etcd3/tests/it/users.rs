@@ -412,3 +412,30 @@ async fn v3_membership_change_is_denied_when_only_v2_auth_is_enabled() {
     members.member_list(pb::MemberListRequest::default()).await.expect("any client may list the members");
     assert_eq!(handle.members().len(), 1);
 }
+
+/// Each transaction reads far more than the share of the work budget that a user's first commands get.
+#[tokio::test]
+async fn burst_of_commands_that_outgrow_their_share_takes_effect_exactly_once() {
+    const BURST: i64 = 40;
+    let fixture = fixture().await;
+    let mut kv = KvClient::new(fixture.channel.clone());
+    let large = pb::PutRequest { value: vec![7; 1 << 20].into(), ..put("own/large") };
+    kv.put(with_token(&fixture.root_token, large)).await.expect("the put succeeds");
+    let compare = pb::Compare {
+        result: pb::compare::CompareResult::NotEqual.into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        key: "own/large".into(),
+        target_union: Some(pb::compare::TargetUnion::Value("other".into())),
+        ..Default::default()
+    };
+    let count = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("own/count"))) };
+    let txn = pb::TxnRequest { compare: vec![compare], success: vec![count], failure: Vec::new() };
+    let burst = (0..BURST).map(|_| {
+        let (mut kv, request) = (kv.clone(), with_token(&fixture.user_token, txn.clone()));
+        async move { kv.txn(request).await.expect("a retry with a larger share succeeds").into_inner() }
+    });
+    assert!(futures_util::future::join_all(burst).await.iter().all(|response| response.succeeded));
+    let count =
+        kv.range(with_token(&fixture.user_token, get("own/count", ""))).await.expect("the read succeeds");
+    assert_eq!(count.into_inner().kvs[0].version, BURST);
+}

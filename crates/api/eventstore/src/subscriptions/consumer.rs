@@ -18,7 +18,7 @@ use quorate_models::streams::subscriptions::{
 };
 use quorate_net::fairness;
 use quorate_net::grpc::{self, Code};
-use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
+use quorate_net::listener::{Body, BodySender, MemoryReservation, ShutdownSignal, body_channel};
 
 use super::dispatch::Dispatcher;
 use super::{name, not_found, rejection_error, status};
@@ -70,6 +70,7 @@ struct ConnectedConsumer {
     sent: BTreeMap<DeliveryPosition, u32>,
     /// The delivery positions, by the event ID that the client uses in acknowledgements.
     positions: HashMap<EventId, DeliveryPosition>,
+    _admission: MemoryReservation,
 }
 
 /// Returns the virtual stream that an event was read from, or `None` if it was read from its own stream.
@@ -150,6 +151,7 @@ impl CallContext {
             ),
         };
         let requirements = [Requirement::Stream(StreamPermission::Read, name.source.clone())];
+        let admission = self.responses.admit_consumer()?;
         let result = self.propose_subscription_command(&requirements, command).await?;
         let SubscriptionResult::Connected { subscription, consumer: number } = result else {
             return Err(rejection_error(result, &name));
@@ -167,6 +169,7 @@ impl CallContext {
             dispatcher,
             sent: BTreeMap::new(),
             positions: HashMap::new(),
+            _admission: admission,
         })
     }
 

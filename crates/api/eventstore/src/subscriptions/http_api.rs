@@ -364,11 +364,16 @@ impl CallContext {
             capacity: IN_FLIGHT_MAX,
             description,
         };
+        let admission = self.responses.admit_consumer()?;
         let result = self.propose_as_node(connect).await?;
         let SubscriptionResult::Connected { subscription, consumer } = result else {
             return Err(rejection_error(result, name));
         };
-        tokio::spawn(self.as_node().keep_http_consumer_alive(subscription, consumer, stopping.clone()));
+        let keep_alive = self.as_node().keep_http_consumer_alive(subscription, consumer, stopping.clone());
+        tokio::spawn(async move {
+            keep_alive.await;
+            drop(admission);
+        });
         Ok(consumer)
     }
 

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 
 pub(crate) use pool::{FairPool, Permit};
 pub(crate) use proposals::ProposalLimits;
-pub use proposals::{CostHint, propose, propose_with_hint};
+pub use proposals::{propose, propose_with_cost};
 
 /// The party to which a resource is charged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

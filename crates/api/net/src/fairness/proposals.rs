@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_member::MemberHandle;
-use quorate_models::RegisteredModel;
+use quorate_models::{ApplyRejection, BudgetShare, RegisteredModel};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
 use quorate_replica::{AppliedResult, RequestError};
 
-use super::window::{WINDOW_COST, WindowPermit, Windows};
+use super::window::{Demand, WindowPermit, Windows};
 use super::{ClientId, FairPool, Permit, current_client, current_connection};
 
 /// The capacity for proposals in flight, in slots. With its reserve it stays below the member's own limits,
@@ -22,15 +22,8 @@ const PROPOSAL_SLOT_BYTES: usize = 4096;
 const SLOTS_PER_PROPOSAL_MAX: usize = 1024;
 /// How long a proposal waits for its slots.
 const PROPOSAL_WAIT_MAX: Duration = Duration::from_secs(5);
-
-/// What is known about the cost of a command before it is applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CostHint {
-    /// The command is assumed to cost as much as its client's recent commands.
-    Ordinary,
-    /// The command scans a range, so it may be expensive however small it is.
-    Scan,
-}
+/// A command that exceeds its share of the work budget is retried with that share doubled this many times.
+const RETRY_DOUBLINGS: u8 = 4;
 
 /// The limits on the proposals of all clients. Clones share them.
 #[derive(Clone, Debug)]
@@ -52,10 +45,10 @@ struct ProposalPermit {
 }
 
 impl ProposalLimits {
-    async fn acquire(&self, client: ClientId, bytes: usize, hint: CostHint) -> Option<ProposalPermit> {
+    async fn acquire(&self, client: ClientId, bytes: usize, demand: Demand) -> Option<ProposalPermit> {
         // The window comes first, so that proposals that wait for it hold nothing that others need.
         let window = match client {
-            ClientId::User(_) | ClientId::Colony(_) => Some(self.windows.of(client).admit(hint).await?),
+            ClientId::User(_) | ClientId::Colony(_) => Some(self.windows.of(client).admit(demand).await?),
             // Without authentication, all clients are trusted, and many of them may share an address.
             ClientId::Local | ClientId::Address(_) => None,
         };
@@ -68,7 +61,8 @@ impl ProposalLimits {
 /// flight. Outside a request, it proposes immediately.
 ///
 /// A proposal cannot be withdrawn, so it counts against the share until it has a result, even if this future
-/// is dropped.
+/// is dropped. A command that turns out to be expensive is rolled back and proposed again, so it may be
+/// overtaken by commands that its client sent later.
 ///
 /// # Errors
 /// In addition to the member's errors, [`RequestError::Overloaded`] if the client has too many proposals in
@@ -77,28 +71,46 @@ pub async fn propose<M: RegisteredModel<CommandResult: Send + 'static> + 'static
     handle: &MemberHandle,
     command: Bytes,
 ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
-    propose_with_hint::<M>(handle, command, CostHint::Ordinary).await
+    let mut at_least =
+        if command.len() > COMMAND_BYTES_MAX { BudgetShare::FULL } else { BudgetShare::SMALLEST };
+    loop {
+        match propose_once::<M>(handle, command.clone(), Demand::AtLeast(at_least)).await {
+            Err(RequestError::RejectedByApply { reason: ApplyRejection::OverShare }) => {
+                at_least = at_least.doubled(RETRY_DOUBLINGS);
+            }
+            result => return result,
+        }
+    }
 }
 
-/// Like [`propose`], with a hint about the cost of the command.
-pub async fn propose_with_hint<M: RegisteredModel<CommandResult: Send + 'static> + 'static>(
+/// Like [`propose`], for a command that is known to cost at most about `cost` rows read. It is proposed only
+/// once, so it keeps its order among the commands of its client.
+pub async fn propose_with_cost<M: RegisteredModel<CommandResult: Send + 'static> + 'static>(
     handle: &MemberHandle,
     command: Bytes,
-    hint: CostHint,
+    cost: u64,
+) -> Result<AppliedResult<M::CommandResult>, RequestError> {
+    propose_once::<M>(handle, command, Demand::Known { cost }).await
+}
+
+async fn propose_once<M: RegisteredModel<CommandResult: Send + 'static> + 'static>(
+    handle: &MemberHandle,
+    command: Bytes,
+    demand: Demand,
 ) -> Result<AppliedResult<M::CommandResult>, RequestError> {
     let Some(connection) = current_connection() else { return handle.propose::<M>(command).await };
-    let permit = connection.proposals.acquire(current_client(), command.len(), hint).await;
+    let permit = connection.proposals.acquire(current_client(), command.len(), demand).await;
     let permit = permit.ok_or(RequestError::Overloaded)?;
     let is_chunked = command.len() > COMMAND_BYTES_MAX;
     let handle = handle.clone();
     let proposal = Box::pin(async move {
         // Move the whole permit into the future, including its slots.
         let mut permit = permit;
-        let result = handle.propose_metered::<M>(command).await;
+        let share = permit.window.as_ref().map_or(BudgetShare::FULL, WindowPermit::share);
+        let result = handle.propose_metered::<M>(command, share).await;
         match (permit.window.take(), &result) {
             (Some(window), Ok(metered)) => window.finish(metered.cost),
-            // The command exceeded the work budget or panicked.
-            (Some(window), Err(RequestError::RejectedByApply { .. })) => window.finish(WINDOW_COST),
+            (Some(window), Err(RequestError::RejectedByApply { .. })) => window.finish_rejected(),
             _ => {}
         }
         result.map(|metered| metered.applied)
@@ -140,7 +152,7 @@ mod tests {
     use super::*;
 
     fn try_acquire(limits: &ProposalLimits, client: ClientId, bytes: usize) -> Option<ProposalPermit> {
-        limits.acquire(client, bytes, CostHint::Ordinary).now_or_never().flatten()
+        limits.acquire(client, bytes, Demand::AtLeast(BudgetShare::SMALLEST)).now_or_never().flatten()
     }
 
     #[tokio::test]

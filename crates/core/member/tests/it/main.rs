@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_interop::free_port;
 use quorate_member::{Config, ListenAddress, MemberHandle, RunningMember, start};
+use quorate_models::BudgetShare;
 use quorate_models::keys::{self, Command, Keys, KeysResult, LeaseQuery, LeaseStatus, Put, RangeQuery};
 use quorate_replica::RequestError;
 
@@ -112,8 +113,8 @@ fn each_result_has_the_cost_of_its_own_command() {
         let handle = member.handle();
         write_with_retry(&handle, "k", "v").await;
         let (large, small) = tokio::join!(
-            handle.propose_metered::<Keys>(put("large", &"v".repeat(128_000))),
-            handle.propose_metered::<Keys>(put("small", "v")),
+            handle.propose_metered::<Keys>(put("large", &"v".repeat(128_000)), BudgetShare::FULL),
+            handle.propose_metered::<Keys>(put("small", "v"), BudgetShare::FULL),
         );
         let [large, small] = [large, small].map(|result| result.expect("the put succeeds").cost);
         assert!(large >= 1000 && (1..100).contains(&small), "{large}, {small}");

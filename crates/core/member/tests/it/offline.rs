@@ -6,7 +6,7 @@ use quorate_consensus::EntryKind;
 use quorate_disk::RealDisk;
 use quorate_ids::{ClusterTime, LogIndex, RequestOrigin, WallTime};
 use quorate_member::{StoppedMember, StoppedMemberError};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 use quorate_replica::EntrySummary;
 use quorate_replica::envelope::Envelope;
 use quorate_replica::opening::ReplayError;
@@ -20,6 +20,7 @@ fn append_invalid_entry(data_dir: &Path) -> LogIndex {
     let (mut wal, recovered) = Wal::open(disk, quorate_wal::Config::default(), None).expect("the WAL opens");
     let envelope = Envelope {
         model: ModelId::KEYS,
+        share: BudgetShare::FULL,
         origin: RequestOrigin::default(),
         cluster_time: ClusterTime(u64::MAX),
         wall_time: WallTime(u64::MAX),

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_ids::{ClusterId, Incarnation, LogIndex, Term};
 use quorate_models::keys::{LeaseQuery, LeaseStatus};
-use quorate_models::{ModelId, Query, QueryResult};
+use quorate_models::{BudgetShare, ModelId, Query, QueryResult};
 
 use super::{
     ApplyFailure, ApplyStatus, DiskSpace, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, ForwardRejection,
@@ -90,7 +90,9 @@ impl Frame {
             Self::Forward { term, requests } => w.header(4).u64(term.0).list(requests, |w, request| {
                 w.u64(request.run_id).u64(request.seq);
                 match &request.body {
-                    ForwardedBody::Command { model, command } => w.u8(0).u16(model.0).bytes(command),
+                    ForwardedBody::Command { model, share, command } => {
+                        w.u8(0).u16(model.0).u8(share.halvings()).bytes(command)
+                    }
                     ForwardedBody::Membership { request } => w.u8(1).bytes(request),
                 }
             }),
@@ -193,7 +195,11 @@ impl Frame {
                 let requests = r.list(|r| {
                     let (run_id, seq) = (r.u64()?, r.u64()?);
                     let body = match r.u8()? {
-                        0 => ForwardedBody::Command { model: ModelId(r.u16()?), command: r.bytes()? },
+                        0 => ForwardedBody::Command {
+                            model: ModelId(r.u16()?),
+                            share: BudgetShare::from_halvings(r.u8()?).ok_or(FrameError::Body(kind))?,
+                            command: r.bytes()?,
+                        },
                         1 => ForwardedBody::Membership { request: r.bytes()? },
                         _ => return Err(FrameError::Body(kind)),
                     };

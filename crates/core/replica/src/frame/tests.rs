@@ -1,5 +1,6 @@
 //! Tests every kind of frame for round trips, corruption and truncation.
 
+use quorate_models::BudgetShare;
 use quorate_models::keys::{LeaseQuery, LeaseStatus};
 
 use super::*;
@@ -26,7 +27,11 @@ fn samples() -> Vec<Frame> {
                 ForwardedRequest {
                     run_id: 1,
                     seq: 2,
-                    body: ForwardedBody::Command { model: ModelId::KEYS, command: Bytes::from_static(b"c") },
+                    body: ForwardedBody::Command {
+                        model: ModelId::KEYS,
+                        share: BudgetShare::FULL,
+                        command: Bytes::from_static(b"c"),
+                    },
                 },
                 ForwardedRequest {
                     run_id: 1,

@@ -20,7 +20,7 @@ use std::io;
 use quorate_consensus::{Entry, EntryKind, MembershipChange, MembershipEntry};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, WallTime};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 use quorate_wal::{HardState, MemberIdentity, RecoveredWal, Wal, WalRecord};
 
 use crate::envelope::Envelope;
@@ -102,6 +102,7 @@ fn commit_all(
         );
         let envelope = Envelope {
             model: ModelId::MEMBER,
+            share: BudgetShare::FULL,
             origin: RequestOrigin { member: member_id, run_id: 0, seq: 0 },
             cluster_time: timestamps.0,
             wall_time: timestamps.1,

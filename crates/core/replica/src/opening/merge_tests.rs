@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
 use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 use quorate_store::Store;
 use quorate_wal::Wal;
 
@@ -32,7 +32,7 @@ fn offer() -> MembershipOffer {
 }
 
 fn put() -> LogInput {
-    LogInput::Propose { seq: 1, model: ModelId::KEYS, command: tests::put() }
+    LogInput::Propose { seq: 1, model: ModelId::KEYS, share: BudgetShare::FULL, command: tests::put() }
 }
 
 /// A member whose stages run sequentially on the test's thread.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::Disk;
 use quorate_ids::{ClusterTime, Incarnation, MemberId, MemberIdentity, RequestOrigin, WallTime};
-use quorate_models::{ChangeFeeds, ModelId, keys, tree};
+use quorate_models::{BudgetShare, ChangeFeeds, ModelId, keys, tree};
 use quorate_store::{BackupError, Unpaced};
 
 use super::{BOOTSTRAP_TERM, BootstrapSpec, OpenConfig, OpenError, open_log, open_store, record_bootstrap};
@@ -106,6 +106,7 @@ impl Seeder {
     fn apply_command(&mut self, model: ModelId, command: Bytes) -> Result<(), SeedError> {
         let envelope = Envelope {
             model,
+            share: BudgetShare::FULL,
             origin: RequestOrigin::default(),
             cluster_time: ClusterTime::default(),
             wall_time: WallTime::default(),

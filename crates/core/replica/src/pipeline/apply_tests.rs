@@ -11,7 +11,7 @@ use quorate_models::keys::tables::KEYS;
 use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, LeaseQuery, LeaseStatus, Op, Put, RangeEnd, Txn,
 };
-use quorate_models::{ChangeFeeds, ModelId, Query, QueryResult};
+use quorate_models::{BudgetShare, ChangeFeeds, ModelId, Query, QueryResult};
 use quorate_store::{BodyLocation, StoreConfig, Unpaced};
 
 use super::reserve::no_reserve;
@@ -33,6 +33,7 @@ struct ApplyFixture {
 fn entry(index: u64, command: &Command) -> CommittedEntry {
     let envelope = Envelope {
         model: ModelId::KEYS,
+        share: BudgetShare::FULL,
         origin: RequestOrigin::default(),
         cluster_time: ClusterTime(index),
         wall_time: WallTime(index),

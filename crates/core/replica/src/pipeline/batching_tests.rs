@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{LogIndex, MemberId, MemberIdentity};
-use quorate_models::{ChangeFeeds, ModelId};
+use quorate_models::{BudgetShare, ChangeFeeds, ModelId};
 
 use super::tests::{TICK_NANOS, at, bootstrap_spec, config, identity, put};
 use super::{ApplyInput, Effect, LogInput, StageInput, StageOutput};
@@ -69,8 +69,15 @@ impl ThreeMembers {
 
     fn put(&mut self, to: usize) {
         self.seq += 1;
-        self.in_flight
-            .push_back((to, LogInput::Propose { seq: self.seq, model: ModelId::KEYS, command: put() }));
+        self.in_flight.push_back((
+            to,
+            LogInput::Propose {
+                seq: self.seq,
+                model: ModelId::KEYS,
+                share: BudgetShare::FULL,
+                command: put(),
+            },
+        ));
     }
 
     fn read(&mut self, to: usize) {

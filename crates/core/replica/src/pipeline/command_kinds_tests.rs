@@ -1,7 +1,7 @@
 //! Tests of a mixed-version cluster: a command that some member does not support never enters the log.
 
 use bytes::Bytes;
-use quorate_models::{CommandKind, ModelId, keys};
+use quorate_models::{BudgetShare, CommandKind, ModelId, keys};
 
 use super::leaving_tests::{IDS, TwoMembers};
 use super::tests::{TICK_NANOS, at};
@@ -40,7 +40,7 @@ fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64, command: Byt
     let now = at(cluster.ticks * TICK_NANOS);
     cluster.members[member_index]
         .log_loop
-        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, share: BudgetShare::FULL, command }, now);
 }
 
 fn grant() -> Bytes {

@@ -7,7 +7,7 @@ use quorate_consensus::{Entry, EntryKind};
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterTime, LogIndex, RequestOrigin, Revision, Term, WallTime};
 use quorate_models::keys::{self, Command, DeleteRange, KeysResult, Put, RangeEnd};
-use quorate_models::{ChangeFeeds, CommandResult, ModelId};
+use quorate_models::{BudgetShare, ChangeFeeds, CommandResult, ModelId};
 use quorate_wal::{Wal, WalRecord};
 
 use super::containment::{ContainmentConfig, FaultHook, PausedEntry, Task};
@@ -42,7 +42,8 @@ fn faulty_config() -> OpenConfig {
 fn entry(index: u64, model: ModelId, command: Bytes) -> Entry {
     let origin = RequestOrigin { member: identity().member, run_id: 1, seq: index };
     let (cluster_time, wall_time) = (ClusterTime(index), WallTime(index));
-    let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
+    let data =
+        Envelope { model, share: BudgetShare::FULL, origin, cluster_time, wall_time, command }.encode();
     Entry { index: LogIndex(index), term: Term(1), kind: EntryKind::Command, data }
 }
 
@@ -135,7 +136,8 @@ fn paused_at(index: LogIndex) -> LogInput {
 #[test]
 fn paused_member_applies_backpressure_only_during_its_repair() {
     let (mut cluster, leader, follower) = TwoMembers::start_with_leader();
-    let propose = |seq| LogInput::Propose { seq, model: ModelId::KEYS, command: put() };
+    let propose =
+        |seq| LogInput::Propose { seq, model: ModelId::KEYS, share: BudgetShare::FULL, command: put() };
     let index = LogIndex(cluster.committed(leader) + 1);
     cluster.members[follower].apply.step(ApplyInput::Hold(vec![index]));
     step_and_run(&mut cluster, leader, propose(1));

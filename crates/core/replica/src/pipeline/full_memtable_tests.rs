@@ -1,6 +1,6 @@
 //! Tests with full memtables on the leader: requests wait until a checkpoint frees capacity.
 
-use quorate_models::{ModelId, keys};
+use quorate_models::{BudgetShare, ModelId, keys};
 
 use super::leaving_tests::TwoMembers;
 use super::tests::{TICK_NANOS, at, config};
@@ -12,7 +12,7 @@ fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64) {
     let now = at(cluster.ticks * TICK_NANOS);
     cluster.members[member_index]
         .log_loop
-        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, share: BudgetShare::FULL, command }, now);
 }
 
 fn set_memtable_pressure(cluster: &mut TwoMembers, member_index: usize, tight: bool) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::{Disk, MemoryDisk};
 use quorate_ids::{ClusterTime, LogIndex, MemberId, RequestOrigin, Term, WallTime};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 
 use super::tests::{at, bootstrap_spec, open_stages, put};
 use super::{ApplyInput, CommittedEntry, Effect, LogInput, StageInput, StageOutput, envelope_of};
@@ -83,7 +83,8 @@ impl InstallingMember {
     fn commit(&mut self, origin_member: MemberId, model: ModelId, command: Bytes) {
         let origin = RequestOrigin { member: origin_member, run_id: 1, seq: 1 };
         let (cluster_time, wall_time) = (ClusterTime(HOUR), WallTime(HOUR));
-        let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
+        let data =
+            Envelope { model, share: BudgetShare::FULL, origin, cluster_time, wall_time, command }.encode();
         let head = [10, 5, 11, 1, 1, 5, u8::try_from(data.len()).expect("the command is short")];
         self.receive(APPEND, 5, &[&head, &data[..]].concat());
     }
@@ -112,7 +113,7 @@ fn entries_committed_during_install_use_snapshot_member_list() {
 #[test]
 fn request_committed_during_install_is_not_forwarded_again() {
     let mut member = InstallingMember::new();
-    member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, command: put() });
+    member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, share: BudgetShare::FULL, command: put() });
     member.commit(MemberId(1), ModelId::KEYS, put());
     member.receive(APPEND, 6, &[11, 5, 12, 1, 0, 6, 0]);
     member.finish_install();
@@ -125,7 +126,7 @@ fn leader_elected_during_install_continues_from_snapshot_time() {
     member.receive(TIMEOUT_NOW, 5, &[]);
     member.receive(VOTE_RESPONSE, 6, &[0, 0, 0]);
     assert!(member.stages.log_loop.status().is_leader);
-    member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, command: put() });
+    member.step(LogInput::Propose { seq: 1, model: ModelId::KEYS, share: BudgetShare::FULL, command: put() });
     member.finish_install();
     let timestamps: Vec<_> =
         member.written.iter().map(|entry| (entry.cluster_time.0, entry.wall_time.0)).collect();

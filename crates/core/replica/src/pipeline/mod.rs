@@ -61,7 +61,7 @@ pub(crate) mod transfer;
 use bytes::Bytes;
 use quorate_consensus::{Entry, HardState, Membership};
 use quorate_ids::{ClusterTime, Incarnation, LogIndex, MemberId, Monotonic, RequestOrigin, Term, WallTime};
-use quorate_models::{ModelId, Query};
+use quorate_models::{BudgetShare, ModelId, Query};
 use quorate_store::{BodyLocation, TableId};
 
 use self::containment::PausedEntry;
@@ -99,7 +99,7 @@ pub struct CurrentTime {
 #[derive(Debug)]
 pub enum LogInput {
     /// A command from a local client.
-    Propose { seq: u64, model: ModelId, command: Bytes },
+    Propose { seq: u64, model: ModelId, share: BudgetShare, command: Bytes },
     /// A membership change requested by a local client.
     ChangeMembership { seq: u64, request: MembershipRequest },
     /// A linearizable read from a local client.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_ids::{Monotonic, Term};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 
 use crate::membership::MembershipRequest;
 use crate::mutants::planted;
@@ -16,7 +16,7 @@ use crate::mutants::planted;
 /// The content of a client's proposal.
 #[derive(Clone, Debug)]
 pub enum ProposalRequest {
-    Command { model: ModelId, command: Bytes },
+    Command { model: ModelId, share: BudgetShare, command: Bytes },
     Membership(MembershipRequest),
 }
 
@@ -203,7 +203,11 @@ mod tests {
     use super::*;
 
     fn command() -> ProposalRequest {
-        ProposalRequest::Command { model: ModelId::KEYS, command: Bytes::from_static(b"x") }
+        ProposalRequest::Command {
+            model: ModelId::KEYS,
+            share: BudgetShare::FULL,
+            command: Bytes::from_static(b"x"),
+        }
     }
 
     fn proposals_with(seqs: &[u64]) -> PendingProposals {

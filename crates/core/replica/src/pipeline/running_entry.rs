@@ -30,7 +30,7 @@ impl RunningEntry {
         let envelope = envelope_of(&committed.entry).transpose().map_err(|e| apply_error(&committed, &e))?;
         let mut cursor = ApplyCursor::default();
         if let Some(envelope) = &envelope {
-            let budget = CommandBudget::new(work_budget, envelope.command.len());
+            let budget = CommandBudget::with_share(work_budget, envelope.share, envelope.command.len());
             let is_leaders_own = envelope.origin.seq == LEADER_COMMAND_SEQ;
             cursor.budget = if is_leaders_own { budget.never_rejecting() } else { budget };
         }

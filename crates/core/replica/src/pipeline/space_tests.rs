@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_consensus::Membership;
 use quorate_ids::LogIndex;
-use quorate_models::{ModelId, keys};
+use quorate_models::{BudgetShare, ModelId, keys};
 
 use super::leaving_tests::{IDS, TwoMembers};
 use super::tests::{TICK_NANOS, at, put};
@@ -21,7 +21,7 @@ fn propose(cluster: &mut TwoMembers, member_index: usize, seq: u64, command: Byt
     let now = at(cluster.ticks * TICK_NANOS);
     cluster.members[member_index]
         .log_loop
-        .step(LogInput::Propose { seq, model: ModelId::KEYS, command }, now);
+        .step(LogInput::Propose { seq, model: ModelId::KEYS, share: BudgetShare::FULL, command }, now);
 }
 
 fn set_space(cluster: &mut TwoMembers, member_index: usize, space: DiskSpace) {

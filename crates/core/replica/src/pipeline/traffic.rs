@@ -268,7 +268,7 @@ impl TrafficTracker {
 
 #[cfg(test)]
 mod tests {
-    use quorate_models::ModelId;
+    use quorate_models::{BudgetShare, ModelId};
 
     use super::*;
     use crate::pipeline::LogInput;
@@ -377,7 +377,9 @@ mod tests {
             let now = core_tests::at(cluster.ticks * core_tests::TICK_NANOS);
             let command = core_tests::put();
             let model = ModelId::KEYS;
-            cluster.members[leader].log_loop.step(LogInput::Propose { seq, model, command }, now);
+            cluster.members[leader]
+                .log_loop
+                .step(LogInput::Propose { seq, model, share: BudgetShare::FULL, command }, now);
             (0..50).for_each(|_| cluster.tick());
         }
         let now = core_tests::at(cluster.ticks * core_tests::TICK_NANOS);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_hostile::{Applied, Extremes, Kind, Machine, Sequence, Storage, all_kinds};
+use quorate_models::BudgetShare;
 
 use super::{Failures, setting};
 
@@ -48,8 +49,9 @@ impl Search {
             self.position = format!("while drawing command {number}; {replay}");
             let proposal = sequence.next_proposal(&mut warm);
             self.position = format!("at command {number} ({}); {replay}", proposal.kind);
-            let applied = warm.apply(&proposal, sequence.clock());
-            self.check(&applied, &cold.apply(&proposal, sequence.clock()));
+            let share = BudgetShare::SMALLEST.doubled([0, 0, 2, 6, u8::MAX][(number % 5) as usize]);
+            let applied = warm.apply_with_share(&proposal, share, sequence.clock());
+            self.check(&applied, &cold.apply_with_share(&proposal, share, sequence.clock()));
             assert_eq!(warm.hashes(), cold.hashes(), "the members diverged");
 
             // Members do their background work at different paces.
@@ -65,6 +67,10 @@ impl Search {
     fn check(&mut self, warm: &Applied, cold: &Applied) {
         let kind = warm.kind;
         assert_eq!(warm.is_rejected, cold.is_rejected, "only one member rejected the command");
+        assert_eq!(
+            warm.has_exceeded_share, cold.has_exceeded_share,
+            "only one member rolled the command back"
+        );
         // The tree counts rejected commands in its statistics.
         let may_change = kind.model == "tree" || CLOSING_KINDS.contains(&kind.to_string().as_str());
         if warm.is_rejected && warm.has_changes && !may_change {

@@ -1,10 +1,10 @@
 //! Scenarios in which commands exceed their work budget. The budget is reduced so that small commands do.
 
 use bytes::Bytes;
-use quorate_models::ApplyRejection;
 use quorate_models::keys::{
     Command, Compare, CompareOp, CompareTarget, DeleteRange, KeysResult, Op, Put, RangeEnd, Txn,
 };
+use quorate_models::{ApplyRejection, BudgetShare};
 use quorate_replica::RequestError;
 use quorate_store::WorkKind;
 
@@ -28,6 +28,8 @@ pub const ALL: &[Scenario] = &[
             settings.checkpoint_entries = 100_000;
         })
         .detects(&["reject-before-loading"]),
+    Scenario::new("a-forwarded-command-outgrows-its-share", shares_survive_forwarding_and_replay)
+        .detects(&["drop-forwarded-share"]),
     Scenario::new("an-expensive-expiry-is-rejected-forever", expensive_expiry_completes)
         .tune(|_, settings| settings.work_budget.rows_written = ROWS_WRITTEN_MAX),
 ];
@@ -116,6 +118,28 @@ fn cold_member_agrees(s: &mut Script) -> CheckResult {
     s.expect_rejection(&command, ApplyRejection::OverBudget { kind: WorkKind::BytesRead, limit });
     send_until_rejected(s, leader, &command)?;
     s.wait_until("all members have applied the transactions", Script::all_applied)
+}
+
+/// A follower forwards a command that fits the budget but not its share. Every member rejects it, also when it
+/// replays the log, and applies a small command with the same share.
+fn shares_survive_forwarding_and_replay(s: &mut Script) -> CheckResult {
+    let follower = (s.wait_for_leader()? + 1) % 3;
+    let success = (0..4 * KEYS).map(|number| Op::Put(put(number, "rolled back", 0))).collect();
+    let command = Command::Txn(Txn { compare: Vec::new(), success, failure: Vec::new() });
+    s.expect_rejection(&command, ApplyRejection::OverShare);
+    s.set_budget_share(BudgetShare::SMALLEST);
+    send_until_rejected(s, follower, &command)?;
+    s.execute(follower, &Command::Put(put(0, "kept", 0)))?;
+    (0..s.members()).for_each(|member| s.crash(member, CrashKind::Power));
+    (0..s.members()).try_for_each(|member| s.start(member))?;
+    s.wait_for_leader()?;
+    for member in 0..s.members() {
+        for (key, count) in [("k00", 1), ("k01", 0)] {
+            let found = s.read(member, key)?;
+            ensure!(found.count == count, "m{member} has {found:?} for key {key}");
+        }
+    }
+    Ok(())
 }
 
 /// A lease has more keys than the budget covers. The leader's expiry must delete them all the same.

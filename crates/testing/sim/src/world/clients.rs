@@ -328,7 +328,8 @@ impl World {
         self.oracle.started(origin);
         self.track_request(client, operation, member, seq);
         let command = memory::copy_into_member(member, &command);
-        self.enqueue_input(member, StageInput::Log(LogInput::Propose { seq, model, command }))
+        let share = self.budget_share;
+        self.enqueue_input(member, StageInput::Log(LogInput::Propose { seq, model, share, command }))
     }
 
     pub(super) fn next_seq(&mut self, member: usize) -> (u64, u64) {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_ids::{ClusterId, MemberId, RequestOrigin};
 use quorate_models::accounts::{UsersChange, users_state};
 use quorate_models::keys::{self, Command, Put, RangeEnd, RangeQuery};
-use quorate_models::{ModelId, tree};
+use quorate_models::{BudgetShare, ModelId, tree};
 use quorate_replica::joining::JoinPolicy;
 use quorate_replica::peering::votes;
 use quorate_replica::pipeline::{LogInput, StageInput};
@@ -302,7 +302,10 @@ impl World {
             response: ClientResponse::TimedOut,
         };
         self.events.schedule_after(REQUEST_TIMEOUT_NANOS, timed_out);
-        self.enqueue_input(node, StageInput::Log(LogInput::Propose { seq, model, command }))
+        self.enqueue_input(
+            node,
+            StageInput::Log(LogInput::Propose { seq, model, share: BudgetShare::FULL, command }),
+        )
     }
 
     pub(super) fn on_operator_response(&mut self, operation: u64, response: ClientResponse) -> CheckResult {

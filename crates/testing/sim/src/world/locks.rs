@@ -15,7 +15,7 @@ use quorate_models::keys::{
     self, Command, Compare, CompareOp, CompareTarget, DeleteRange, KeysResult, LeaseStatus, Op, OpResult,
     Put, RangeEnd, RangeQuery, Txn,
 };
-use quorate_models::{CommandResult as ModelReply, ModelId};
+use quorate_models::{BudgetShare, CommandResult as ModelReply, ModelId};
 use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{AppliedResult, ProposalResult as Replied, RequestError};
 
@@ -271,9 +271,12 @@ impl World {
         state.operation += 1;
         let (operation, lease) = (state.operation, state.lease);
         let input = match (&request, command) {
-            (_, Some(command)) => {
-                LogInput::Propose { seq, model: ModelId::KEYS, command: keys::encode(&command) }
-            }
+            (_, Some(command)) => LogInput::Propose {
+                seq,
+                model: ModelId::KEYS,
+                share: BudgetShare::FULL,
+                command: keys::encode(&command),
+            },
             (LockRequest::KeepAlive, None) => LogInput::Query { seq, query: keep_alive(lease) },
             (_, None) => LogInput::Read { seq },
         };

@@ -45,6 +45,7 @@ use bytes::Bytes;
 use clients::{ClientResponse, SimClient};
 use member::SimNode;
 use quorate_ids::{ClusterId, LogIndex, MemberId};
+use quorate_models::BudgetShare;
 use quorate_replica::MemberList;
 use quorate_replica::frame::Priority;
 use quorate_replica::joining::{JoinResponse, MembershipOffer};
@@ -254,6 +255,8 @@ pub struct World {
     /// The time of the next check for leftover files.
     leftover_check_at: u64,
     counts: BTreeMap<&'static str, u64>,
+    /// The share of the work budget that clients grant their commands. Only scripts change it.
+    budget_share: BudgetShare,
     /// The script's rule for intercepting Raft messages.
     interceptor: Option<script::MessageInterceptor>,
     /// In worlds with two feature versions, the time at which a member with the older one was last seen.
@@ -441,6 +444,7 @@ impl World {
             settled_since: None,
             leftover_check_at: 0,
             counts: BTreeMap::new(),
+            budget_share: BudgetShare::FULL,
             interceptor: None,
             older_version_last_seen_at: 0,
             clock_frozen_until: None,

@@ -15,7 +15,7 @@ pub const ALL_SUBSCRIPTIONS_BYTES_MAX: u64 = 16 << 20;
 /// The maximum number of consumers of one subscription.
 pub const CONSUMERS_MAX: usize = 2048;
 /// The maximum number of consumers of all subscriptions.
-pub const ALL_CONSUMERS_MAX: usize = 32_768;
+pub const ALL_CONSUMERS_MAX: usize = 65_536;
 /// The maximum number of events of one subscription that were delivered and are neither settled nor parked.
 pub const UNSETTLED_MAX: u64 = 20_000;
 /// The number of unsettled events, over all subscriptions, at which each is limited to

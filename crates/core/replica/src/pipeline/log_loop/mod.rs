@@ -209,8 +209,8 @@ impl LogLoop {
         let out = &mut self.out;
         match input {
             // Clients and operators.
-            LogInput::Propose { seq, model, command } => {
-                self.accept_write(seq, ProposalRequest::Command { model, command }, now)
+            LogInput::Propose { seq, model, share, command } => {
+                self.accept_write(seq, ProposalRequest::Command { model, share, command }, now)
             }
             LogInput::ChangeMembership { seq, request } => {
                 self.accept_write(seq, ProposalRequest::Membership(request), now)

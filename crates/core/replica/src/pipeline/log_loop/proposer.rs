@@ -2,7 +2,7 @@
 
 use quorate_consensus::{Consensus, ProposeError};
 use quorate_ids::{MemberId, Monotonic, RequestOrigin, Term};
-use quorate_models::ModelId;
+use quorate_models::{BudgetShare, ModelId};
 
 use super::backlog::ApplyBacklog;
 use super::outbox::Outbox;
@@ -58,13 +58,13 @@ impl Proposer<'_> {
             return Err(ForwardRejection::NoSpace);
         }
         self.check_capacity(&request, now.monotonic)?;
-        let (model, command, membership_request) = match request {
-            ProposalRequest::Command { model, command } => (model, command, None),
+        let (model, share, command, membership_request) = match request {
+            ProposalRequest::Command { model, share, command } => (model, share, command, None),
             ProposalRequest::Membership(request) => {
                 let request =
                     self.resolve_change(request, now.monotonic).map_err(ForwardRejection::Membership)?;
                 self.validate_change(&request, now.monotonic).map_err(ForwardRejection::Membership)?;
-                (ModelId::MEMBER, request.encode(), Some(request))
+                (ModelId::MEMBER, BudgetShare::FULL, request.encode(), Some(request))
             }
         };
         self.versions.check_proposal(model, &command, self.membership_state)?;
@@ -74,7 +74,7 @@ impl Proposer<'_> {
         if planted!(FollowWallClock) {
             wall_time = now.wall;
         }
-        let data = Envelope { model, origin, cluster_time, wall_time, command }.encode();
+        let data = Envelope { model, share, origin, cluster_time, wall_time, command }.encode();
         let proposed = match membership_request.as_ref().and_then(membership_change_of) {
             None => self.consensus.propose(data),
             Some(change) => self.consensus.propose_membership(change, data),

@@ -278,6 +278,7 @@ impl DiskSpaceTracker {
                 Some(Ok(envelope)) if envelope.model != ModelId::MEMBER => {
                     consumes_space(&ProposalRequest::Command {
                         model: envelope.model,
+                        share: envelope.share,
                         command: envelope.command,
                     })
                 }
@@ -288,7 +289,7 @@ impl DiskSpaceTracker {
 
 fn consumes_space(request: &ProposalRequest) -> bool {
     match request {
-        ProposalRequest::Command { model, command } => {
+        ProposalRequest::Command { model, command, .. } => {
             quorate_models::Command::decode(*model, command).is_ok_and(|command| command.needs_disk_space())
         }
         ProposalRequest::Membership(_) => false,

@@ -122,7 +122,9 @@ impl VersionGate {
     /// reject it.
     pub fn check_forwarding(&self, leader: MemberId, request: &ProposalRequest) -> VersionSupport {
         let required = match request {
-            ProposalRequest::Command { model, command } => self.supported.required_version(*model, command),
+            ProposalRequest::Command { model, command, .. } => {
+                self.supported.required_version(*model, command)
+            }
             ProposalRequest::Membership(request) => {
                 self.supported.required_version(ModelId::MEMBER, &request.encode())
             }

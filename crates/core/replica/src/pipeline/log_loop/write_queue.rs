@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_consensus::Role;
 use quorate_ids::{MemberId, Monotonic, RequestOrigin, Term};
-use quorate_models::{ModelId, keys};
+use quorate_models::{BudgetShare, ModelId, keys};
 
 use super::outbox::Outbox;
 use super::proposer::Proposer;
@@ -163,7 +163,11 @@ impl WriteQueue {
             if expiry.term != term {
                 continue;
             }
-            let request = ProposalRequest::Command { model: expiry.model, command: expiry.command.clone() };
+            let request = ProposalRequest::Command {
+                model: expiry.model,
+                share: BudgetShare::FULL,
+                command: expiry.command.clone(),
+            };
             match proposer.propose(proposer.config.origin(LEADER_COMMAND_SEQ), request, now) {
                 // The model repeats an expiry that is too new for some member. It must not block other
                 // requests.
@@ -221,7 +225,9 @@ impl WriteQueue {
             }
             self.local.mark_sent(seq, term);
             let body = match request {
-                ProposalRequest::Command { model, command } => ForwardedBody::Command { model, command },
+                ProposalRequest::Command { model, share, command } => {
+                    ForwardedBody::Command { model, share, command }
+                }
                 ProposalRequest::Membership(request) => {
                     ForwardedBody::Membership { request: request.encode() }
                 }
@@ -341,7 +347,10 @@ fn propose_forwarded(batch: ForwardedBatch, proposer: &mut Proposer<'_>, now: Cu
     let mut rejected: Vec<(ForwardRejection, u64, Vec<u64>)> = Vec::new();
     for ForwardedRequest { run_id, seq, body } in requests {
         let request = match body {
-            ForwardedBody::Command { model, command } => Some(ProposalRequest::Command { model, command }),
+            ForwardedBody::Command { model, share, command } => {
+                let share = if planted!(DropForwardedShare) { BudgetShare::FULL } else { share };
+                Some(ProposalRequest::Command { model, share, command })
+            }
             ForwardedBody::Membership { request } => {
                 MembershipRequest::decode(&request).ok().map(ProposalRequest::Membership)
             }

@@ -1,6 +1,6 @@
 //! Script operations that send client requests and wait for their results.
 
-use quorate_models::{ApplyRejection, CommandResult as ModelReply};
+use quorate_models::{ApplyRejection, BudgetShare, CommandResult as ModelReply};
 
 use super::*;
 use crate::world::clients::keep_alive;
@@ -52,6 +52,11 @@ impl Script {
     /// Declares that the members must reject `command` whenever it is committed from now on.
     pub fn expect_rejection(&mut self, command: &Command, rejection: ApplyRejection) {
         self.world.oracle.budget.expect_rejection(keys::encode(command), rejection);
+    }
+
+    /// Grants the commands that are sent from now on only `share` of the work budget.
+    pub fn set_budget_share(&mut self, share: BudgetShare) {
+        self.world.budget_share = share;
     }
 
     /// Declares that commands may exceed the work budget without being rejected.
