@@ -132,7 +132,9 @@ fn describe_membership_change(request: &MembershipRequest) -> String {
             format!("add Nonvoter {name} ({id}) at {}", peer_urls.join(", "))
         }
         MembershipRequest::Remove { id } => format!("remove {id}"),
-        MembershipRequest::Update { id, peer_urls } => format!("{id} is at {}", peer_urls.join(", ")),
+        MembershipRequest::Update { id, peer_urls } | MembershipRequest::Move { id, peer_urls, .. } => {
+            format!("{id} is at {}", peer_urls.join(", "))
+        }
         MembershipRequest::Promote { id } => format!("{id} becomes a Voter"),
         MembershipRequest::Demote { id, .. } => format!("{id} becomes a Nonvoter"),
         MembershipRequest::Publish { id, name, client_urls } => {

@@ -307,7 +307,7 @@ impl CallContext<'_> {
             Method::MemberList => self.member_list(&grpc::decode(message)?).await,
             Method::MemberPromote => self.member_promote(&grpc::decode(message)?).await,
             Method::Alarm => self.alarm(&grpc::decode(message)?).await,
-            Method::Status => self.status(&grpc::decode(message)?),
+            Method::Status => self.status(&grpc::decode(message)?).await,
             Method::Defragment => self.defragment(&grpc::decode(message)?),
             Method::Hash => self.hash(&grpc::decode(message)?).await,
             Method::HashKv => self.hash_kv(&grpc::decode(message)?).await,

@@ -22,8 +22,8 @@ const HASH_SEED: &[u8] = b"key";
 const NEVER_COMPACTED: i64 = -1;
 
 impl CallContext<'_> {
-    pub(super) fn status(&self, _request: &pb::StatusRequest) -> Result<UnaryResponse, Status> {
-        let status = self.handle().status();
+    pub(super) async fn status(&self, _request: &pb::StatusRequest) -> Result<UnaryResponse, Status> {
+        let status = self.handle().status_after_replay().await?;
         let (alarms, data_bytes, revision) = {
             let tables = self.handle().store().read();
             (keys::alarms(&tables), keys::data_bytes(&tables), keys::current_revision(&tables))

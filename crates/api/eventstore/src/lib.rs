@@ -107,6 +107,8 @@ pub struct Config {
     pub requires_auth: bool,
     /// Whether the ports use TLS, so that generated URLs start with `https://`.
     pub has_tls: bool,
+    /// Whether this node is a read-only replica, which takes no part in bootstrapping a cluster.
+    pub is_read_only: bool,
     /// Whether unauthenticated clients get the stream permissions that all users have.
     pub anonymous_streams: bool,
     /// `None` if this node neither runs nor serves projections.
@@ -137,6 +139,7 @@ impl Default for Config {
             bodies: BodyBudget::default(),
             requires_auth: false,
             has_tls: false,
+            is_read_only: false,
             anonymous_streams: false,
             projections: None,
             stop: Arc::default(),

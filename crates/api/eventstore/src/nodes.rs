@@ -123,9 +123,10 @@ impl EventStoreState {
             (self.handle.members(), self.handle.status(), self.handle.identity());
         let url = |member: &Member| member.peer_urls.first().cloned();
         BootstrapState {
-            own: members.iter().find(|member| member.id == identity.member).and_then(url).unwrap_or_default(),
+            own: self.handle.advertised_peer_urls().first().cloned().unwrap_or_default(),
             peers: members.iter().filter_map(url).collect(),
             cluster: Some(identity.cluster.to_string()),
+            is_read_only: self.config.is_read_only,
             serves: status.leader.is_some() || status.committed > BOOTSTRAP_INDEX,
             ..BootstrapState::default()
         }

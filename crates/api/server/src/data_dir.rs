@@ -56,7 +56,9 @@ fn names(dir: &Path) -> Result<BTreeSet<String>, ListDirError> {
 }
 
 fn has_quorate_entries(names: &BTreeSet<String>) -> bool {
-    names.contains("joining") || names.iter().any(|name| name.starts_with("store-"))
+    names.contains("joining")
+        || names.contains("new-cluster")
+        || names.iter().any(|name| name.starts_with("store-"))
 }
 
 /// Returns whether this directory contains the data of a Quorate member.

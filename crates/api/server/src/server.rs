@@ -23,6 +23,7 @@ use crate::config::ServerConfig;
 use crate::data_dir::DataDirError;
 use crate::marker::MarkerError;
 use crate::ports::{ApiPort, BoundAddrs, add_api_ports, listen_config};
+pub use crate::supervisor::HandleSource;
 use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::tls;
 use crate::traces::TraceExporter;
@@ -341,6 +342,12 @@ impl Server {
     #[must_use]
     pub fn handle(&self) -> MemberHandle {
         self.supervisor.handle()
+    }
+
+    /// Returns a source of the current handle, for tasks that outlive a restart in another cluster.
+    #[must_use]
+    pub fn handle_source(&self) -> HandleSource {
+        self.supervisor.handle_source()
     }
 
     /// Shuts down gracefully: transfers leadership if this member is the leader and another member can take

@@ -7,7 +7,7 @@
 //! - Requests that arrive during a merge get an error from the old member's APIs. They are never resent.
 //! - Dropping the supervisor stops its thread and its member.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_member::{MemberHandle, RunningMember, StopReason};
@@ -41,6 +41,18 @@ struct SupervisorState {
     stop_reason: watch::Sender<Option<MemberStopped>>,
 }
 
+/// Provides the handle of a server's current member, without keeping the server alive.
+#[derive(Clone)]
+pub struct HandleSource(Weak<SupervisorState>);
+
+impl HandleSource {
+    /// Returns the current handle, or `None` once the server has been shut down or dropped.
+    #[must_use]
+    pub fn current(&self) -> Option<MemberHandle> {
+        self.0.upgrade().map(|state| lock(&state.handle).clone())
+    }
+}
+
 /// Everything needed to serve a member again after a merge.
 pub(crate) struct ServingConfig {
     pub api_binder: Box<dyn ApiBinder>,
@@ -66,6 +78,10 @@ impl MemberSupervisor {
     /// Returns the member's handle. The handle changes after a merge.
     pub fn handle(&self) -> MemberHandle {
         lock(&self.state.handle).clone()
+    }
+
+    pub fn handle_source(&self) -> HandleSource {
+        HandleSource(Arc::downgrade(&self.state))
     }
 
     /// Returns a receiver whose value becomes `Some` when the member has permanently stopped on its own.

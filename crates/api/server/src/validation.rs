@@ -229,7 +229,9 @@ impl ServerConfig {
         // A failed start leaves behind generated certificates, the lock file and the bootstrap vote. These do
         // not count as data.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {
-            let mut leftovers = [tls::GENERATED_CERTS_DIR, LOCK_FILE].into_iter().chain(BOOTSTRAP_VOTE_FILES);
+            let mut leftovers = [tls::GENERATED_CERTS_DIR, LOCK_FILE, quorate_member::MOVED_FILE]
+                .into_iter()
+                .chain(BOOTSTRAP_VOTE_FILES);
             entry.map_or(true, |entry| leftovers.all(|name| entry.file_name() != name))
         };
         std::fs::read_dir(data_dir).is_ok_and(|mut entries| entries.any(is_data))

@@ -366,6 +366,21 @@ impl Consensus {
         self.finish_input();
     }
 
+    /// Makes a leader forget what member `id` has acknowledged, because another process has taken its place.
+    /// The member must be a learner, so that no commit depends on it.
+    pub fn reset_progress(&mut self, id: MemberId) {
+        let raft = &mut self.node.raft;
+        if raft.state != StateRole::Leader || raft.id == id.0 {
+            return;
+        }
+        // A pending heartbeat carries a commit index that only the old process had acknowledged.
+        raft.msgs.retain(|message| message.to != id.0);
+        let next_index = raft.raft_log.last_index() + 1;
+        if let Some(progress) = raft.mut_prs().get_mut(id.0) {
+            *progress = raft::Progress::new(next_index, self.config.inflight_messages_max);
+        }
+    }
+
     /// Reports whether the snapshot sent to `id` was installed or failed. The leader sends that follower
     /// nothing until then, so this must be called for every snapshot message that was sent.
     pub fn report_snapshot(&mut self, id: MemberId, is_installed: bool) {

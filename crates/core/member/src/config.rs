@@ -95,6 +95,14 @@ pub struct Config {
     /// a member with only this URL, which publishes its name after it starts.
     pub initial_cluster: Vec<(String, String)>,
     pub initial_cluster_token: String,
+    /// The number of nodes that the cluster is configured to have, if `initial_cluster` does not list them. Supply
+    /// their addresses with [`crate::MemberHandle::set_peer_hints`].
+    pub cluster_size: Option<usize>,
+    /// Whether `name` is derived from the address, and so does not say whose data directory is expected.
+    pub is_named_after_address: bool,
+    /// Whether the operator has explicitly asked for a single-member cluster. A data directory from a larger
+    /// cluster then becomes a new cluster with new IDs.
+    pub standalone: bool,
     pub initial_state: InitialState,
     /// The policy for which members this member helps to admit, and whose offers to join another cluster it
     /// accepts.
@@ -165,6 +173,9 @@ impl Config {
             advertise_client_urls: Vec::new(),
             initial_cluster: Vec::new(),
             initial_cluster_token: CLUSTER_TOKEN_DEFAULT.to_owned(),
+            cluster_size: None,
+            is_named_after_address: false,
+            standalone: false,
             initial_state: InitialState::New,
             join_policy: JoinPolicy::AddedOnly,
             join: None,

@@ -8,7 +8,7 @@
 //!   is known. A request is never proposed twice.
 //! - The index returned by [`MemberHandle::read_index`] is visible in the tables of [`MemberHandle::store`].
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quorate_ids::{LogIndex, MemberId};
 use quorate_models::{BudgetShare, ChangeFeeds, LeaderState, Model, RegisteredModel, keys, tree};
 use quorate_replica::envelope::COMMAND_BYTES_MAX;
-use quorate_replica::joining::JoinPolicy;
+use quorate_replica::joining::{ClusterOfCopies, JoinPolicy};
 use quorate_replica::membership::{Member, MemberList, MembershipRequest};
 use quorate_replica::pipeline::{LogInput, RepairOutcome, TransferInput};
 use quorate_replica::{
@@ -85,6 +85,13 @@ pub(crate) struct SharedMemberState {
     pub active_admissions: AtomicUsize,
     /// The tokens that authenticate this member to its peers.
     pub peer_tokens: Arc<Mutex<quorate_replica::peering::PeerTokens>>,
+    /// Peer URLs at which other nodes may be running. See [`MemberHandle::set_peer_hints`].
+    pub peer_hints: Mutex<Vec<String>>,
+    pub advertised_peer_urls: Vec<String>,
+    /// The cluster that this member bootstraps when it resumes, if all nodes have a copy of its directory.
+    pub cluster_of_copies: Mutex<Option<ClusterOfCopies>>,
+    /// Whether this member has moved and is not a voter again yet.
+    pub is_moving: AtomicBool,
     /// The disk that holds the data directory, or `None` if the data is in memory.
     pub data_disk: Option<Arc<dyn quorate_disk::Disk>>,
 }
@@ -92,6 +99,8 @@ pub(crate) struct SharedMemberState {
 impl SharedMemberState {
     /// Publishes `members` as the member list that the client APIs see.
     pub fn publish_members(&self, members: &MemberList) {
+        self.is_moving
+            .store(members.get(self.identity.member).is_some_and(Member::is_moving), Ordering::Release);
         *self.members.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.to_vec());
         *self.member_list.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(members.clone());
     }
@@ -323,6 +332,10 @@ impl MemberHandle {
             // Boxed so that the futures of the API handlers stay small.
             Box::pin(self.read_index_unshared()).await
         };
+        let outcome = match outcome {
+            Ok(index) if self.is_moving() => Box::pin(self.wait_for_promotion()).await.map(|()| index),
+            outcome => outcome,
+        };
         match &outcome {
             Ok(_) => {}
             Err(RequestError::TimedOut) => self.shared.metrics.reads_timed_out.inc(),
@@ -360,6 +373,23 @@ impl MemberHandle {
         let result =
             Box::pin(tokio::time::timeout(self.shared.request_timeout, self.wait_for_replay())).await;
         result.map_err(|_| RequestError::Replaying)
+    }
+
+    /// Returns the status once its indexes, and the revisions in the tables, are no lower than before a restart.
+    /// It does not wait for a replay that is paused or stalled.
+    pub async fn status_after_replay(&self) -> Result<ReplicaStatus, RequestError> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(10);
+        let deadline = tokio::time::Instant::now() + self.shared.request_timeout;
+        loop {
+            let status = self.status();
+            if status.may_be_reported() || self.check_progress().is_err() {
+                return Ok(status);
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(RequestError::Replaying);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Waits like [`Self::replayed`], but without a timeout.

@@ -11,6 +11,7 @@ mod large_commands;
 mod locks;
 mod log_rate_limiter;
 pub mod metrics;
+mod moving;
 mod observer;
 mod peer_status;
 pub mod process;
@@ -32,10 +33,11 @@ pub use quorate_ids::UnsupportedFormat;
 pub use quorate_replica::opening::{RESTORED_FILE, RestoredData, backed_up_members};
 pub use quorate_store::{BACKUP_MAGIC, Backup, BackupError};
 pub use runtime::{
-    BootstrapError, HttpConnection, InitialMembers, LOCK_FILE, PeerHttp, RESTORING_FILE, RestoredDataError,
-    RunningMember, StartError, StopReason, StoppedMember, StoppedMemberError, bootstrap_from_backup,
-    bootstrap_from_commands, check_data_format, enable_inline_stages, has_data, install_backup,
-    install_commands, lock_dir, read_restored_data, start, with_current_subscriber, write_restored_data,
+    BootstrapError, COPIED_FILE, HttpConnection, InitialMembers, LOCK_FILE, MOVED_FILE, PeerHttp,
+    RESTORING_FILE, RestoredDataError, RunningMember, StartError, StopReason, StoppedMember,
+    StoppedMemberError, bootstrap_from_backup, bootstrap_from_commands, check_data_format,
+    enable_inline_stages, has_data, install_backup, install_commands, lock_dir, read_restored_data, start,
+    with_current_subscriber, write_restored_data,
 };
 pub use shutdown_drain::ShutdownDrain;
 pub use socket::{ListenAddress, RemoteAddress, Socket, SocketFile, listen_on_unix};

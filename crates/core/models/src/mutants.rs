@@ -11,6 +11,8 @@ pub enum Mutant {
     RejectBeforeLoading,
     /// Some events are never delivered to watchers.
     DropWatchEvent,
+    /// A watch that starts at a future revision is notified of progress before that revision.
+    ProgressBeforeStart,
     /// After a snapshot is installed, watchers are still served the events buffered before it.
     KeepWatchEvents,
     /// The buffer of events for watchers is unbounded.

@@ -23,7 +23,7 @@ use crate::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
 /// The kinds of membership requests. In their encoding, the version precedes the kind code, the reverse of
 /// other commands.
 const MEMBERSHIP: &[CommandKind] =
-    &[CommandKind { model: ModelId::MEMBER, first: 1, last: 9, version: 1, since: FeatureVersion::BASE }];
+    &[CommandKind { model: ModelId::MEMBER, first: 1, last: 10, version: 1, since: FeatureVersion::BASE }];
 
 /// The error for a table that this binary does not support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -135,7 +135,7 @@ mod tests {
         {
             assert_eq!(required(model, vec![first, version].into()), None, "{first} {version}");
         }
-        assert_eq!(required(ModelId::MEMBER, vec![1, 10].into()), None);
+        assert_eq!(required(ModelId::MEMBER, vec![1, 11].into()), None);
         assert_eq!(required(ModelId(9), vec![1, 1].into()), None);
         for short in [&[][..], &[1]] {
             assert_eq!(required(ModelId::KEYS, Bytes::copy_from_slice(short)), None);

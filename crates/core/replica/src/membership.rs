@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - A member ID is never reused after removal.
-//! - No two members share a peer URL.
+//! - No two members share a peer URL, except while members exchange addresses in confirmed moves.
 //! - The list stays within its [`limits`].
 //! - Every member applies the same committed requests in the same order to the same list, so all of them
 //!   accept and reject the same requests.
@@ -38,6 +38,28 @@ pub struct Member {
     /// Whether the member was admitted by a join request and is not known to have started yet. The leader
     /// either completes or reverts the admission.
     pub is_joining: bool,
+    /// The number of times that the peer URLs have changed.
+    pub address_version: u64,
+}
+
+impl Member {
+    /// Returns whether this member has changed its address and is waiting to be promoted.
+    #[must_use]
+    pub fn is_moving(&self) -> bool {
+        self.address_version > 0 && self.is_learner && self.auto_promote
+    }
+}
+
+/// How a [`MembershipRequest::Move`] treats the member's vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveKind {
+    /// The member is a voter. It becomes a learner, and is promoted again once it has caught up.
+    Voter,
+    /// The member is a learner, and stays one.
+    Learner,
+    /// The member keeps its role, because it is the only voter or an operator has confirmed that no other copy
+    /// of its data directory runs.
+    Confirmed,
 }
 
 /// A request about the cluster itself, not about its data. All but one change the member list.
@@ -47,8 +69,11 @@ pub enum MembershipRequest {
     Add { id: MemberId, name: String, peer_urls: Vec<String>, is_learner: bool },
     /// Removes a member permanently. Its ID is never reused.
     Remove { id: MemberId },
-    /// Replaces a member's peer URLs.
+    /// Replaces a member's peer URLs. If they lead to another host or port, the leader proposes a `Move` instead.
     Update { id: MemberId, peer_urls: Vec<String> },
+    /// Replaces the process that acts as a member with the one at these URLs, which may run on a copy of the
+    /// data directory. See `docs/decisions/0065-moving-a-member.md`.
+    Move { id: MemberId, peer_urls: Vec<String>, kind: MoveKind },
     /// Turns a learner into a voter.
     Promote { id: MemberId },
     /// Turns a voter into a learner. If `unresponsive_for_nanos` is nonzero, the leader proposes this only if the voter
@@ -257,17 +282,43 @@ impl MemberList {
                     return Err(MembershipRejection::NotLearner);
                 }
             }
-            MembershipRequest::Demote { id, .. } => {
-                if existing(id)?.is_learner {
-                    return Err(MembershipRejection::NotVoter);
-                }
-                if self.members.values().filter(|member| !member.is_learner).count() == 1 {
-                    return Err(MembershipRejection::LastVoter);
-                }
+            MembershipRequest::Demote { id, .. } => self.validate_demotion(existing(id)?)?,
+            MembershipRequest::Move { id, peer_urls, kind } => {
+                self.validate_move(existing(id)?, peer_urls, *kind)?
             }
             MembershipRequest::SkipEntry { .. } => {}
         }
         Ok(())
+    }
+
+    fn validate_demotion(&self, member: &Member) -> Result<(), MembershipRejection> {
+        if member.is_learner {
+            return Err(MembershipRejection::NotVoter);
+        }
+        if self.is_sole_voter(member.id) { Err(MembershipRejection::LastVoter) } else { Ok(()) }
+    }
+
+    fn validate_move(
+        &self,
+        member: &Member,
+        urls: &[String],
+        kind: MoveKind,
+    ) -> Result<(), MembershipRejection> {
+        // In a confirmed move, the member that had this address may have moved too and not yet recorded that.
+        if member.peer_urls == urls || (kind != MoveKind::Confirmed && self.peer_url_taken(urls, member.id)) {
+            return Err(MembershipRejection::PeerUrlExists);
+        }
+        match kind {
+            MoveKind::Voter => self.validate_demotion(member),
+            MoveKind::Learner if !member.is_learner => Err(MembershipRejection::NotLearner),
+            MoveKind::Learner | MoveKind::Confirmed => Ok(()),
+        }
+    }
+
+    /// Returns whether `id` is a voter and no other member is.
+    #[must_use]
+    pub fn is_sole_voter(&self, id: MemberId) -> bool {
+        self.iter().filter(|member| !member.is_learner).map(|member| member.id).eq([id])
     }
 
     /// Applies a committed request, or rejects it and changes nothing.
@@ -288,6 +339,7 @@ impl MemberList {
                     incarnation,
                     auto_promote,
                     is_joining: true,
+                    address_version: 0,
                 };
                 self.members.insert(id, member);
             }
@@ -300,8 +352,12 @@ impl MemberList {
             MembershipRequest::RecordIncarnation { id, incarnation } => {
                 self.update_member(id, |member| member.incarnation = incarnation)
             }
-            MembershipRequest::Update { id, peer_urls } => {
-                self.update_member(id, |member| member.peer_urls = peer_urls)
+            MembershipRequest::Update { id, peer_urls } => self.set_peer_urls(id, peer_urls),
+            MembershipRequest::Move { id, peer_urls, kind } => {
+                self.set_peer_urls(id, peer_urls);
+                if kind == MoveKind::Voter {
+                    self.update_member(id, |member| (member.is_learner, member.auto_promote) = (true, true));
+                }
             }
             MembershipRequest::Promote { id } => self.update_member(id, |member| {
                 member.is_learner = false;
@@ -317,6 +373,14 @@ impl MemberList {
             MembershipRequest::SkipEntry { .. } => {}
         }
         Ok(())
+    }
+
+    fn set_peer_urls(&mut self, id: MemberId, peer_urls: Vec<String>) {
+        self.update_member(id, |member| {
+            member.address_version =
+                member.address_version.saturating_add(u64::from(member.peer_urls != peer_urls));
+            member.peer_urls = peer_urls;
+        });
     }
 
     fn update_member(&mut self, id: MemberId, update: impl FnOnce(&mut Member)) {
@@ -363,6 +427,19 @@ mod tests {
         assert_eq!(list.apply(&add(3, "http://b", true)), Err(MembershipRejection::PeerUrlExists));
         let update = MembershipRequest::Update { id: MemberId(1), peer_urls: vec!["http://b".to_owned()] };
         assert_eq!(list.apply(&update), Err(MembershipRejection::PeerUrlExists));
+    }
+
+    #[test]
+    fn move_demotes_a_voter_and_is_rejected_if_the_role_has_changed() {
+        let mut list = MemberList::from_initial_members([member(1, "http://a"), member(2, "http://b")]);
+        let to =
+            |url: &str, kind| MembershipRequest::Move { id: MemberId(2), peer_urls: vec![url.into()], kind };
+        assert_eq!(list.apply(&to("http://c", MoveKind::Learner)), Err(MembershipRejection::NotLearner));
+        assert_eq!(list.apply(&to("http://a", MoveKind::Voter)), Err(MembershipRejection::PeerUrlExists));
+        assert_eq!(list.apply(&to("http://c", MoveKind::Voter)), Ok(()));
+        assert!(list.get(MemberId(2)).is_some_and(Member::is_moving) && list.is_sole_voter(MemberId(1)));
+        assert_eq!(MemberList::decode(&list.encode()), Ok(list.clone()));
+        assert_eq!(list.apply(&to("http://d", MoveKind::Voter)), Err(MembershipRejection::NotVoter));
     }
 
     #[test]
@@ -440,6 +517,7 @@ mod tests {
             MembershipRequest::Demote { id: MemberId(1), unresponsive_for_nanos: 1 << 40 },
             MembershipRequest::RecordIncarnation { id: MemberId(1), incarnation: Incarnation(9) },
             MembershipRequest::SkipEntry { index: LogIndex(10) },
+            MembershipRequest::Move { id: MemberId(1), peer_urls: vec![], kind: MoveKind::Confirmed },
         ];
         for request in requests {
             let bytes = request.encode();

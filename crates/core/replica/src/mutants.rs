@@ -78,6 +78,18 @@ pub enum Mutant {
     IgnoreUncommittedSkips,
     /// A leader reports a skipped entry as committed to a follower that lacks the request to skip it.
     CommitAheadOfSkips,
+    /// A voter that moves keeps its vote, although the process at the new address may run on an old copy.
+    MoveWithoutDemotion,
+    /// The leader credits a moved member with what the process at its old address acknowledged.
+    KeepProgressOfOldAddress,
+    /// A peer that was verified at its old address stays connected after a move.
+    KeepOldAddressConnected,
+    /// A lagging member adopts a peer's new address before that peer's promotion is committed.
+    AdoptUnfinishedMove,
+    /// A member campaigns at its new address although it does not know that its move is committed.
+    CampaignDuringMove,
+    /// A restarted member reports its revision before it has replayed its log.
+    ReportStatusDuringReplay,
 }
 
 quorate_ids::planting!();

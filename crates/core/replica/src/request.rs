@@ -9,6 +9,7 @@ use quorate_store::Pin;
 
 use crate::membership::Member;
 use crate::membership::limits::{MEMBER_IDS_MAX, MEMBERS_MAX, NAME_BYTES_MAX, URLS_BYTES_MAX, URLS_MAX};
+use crate::mutants::planted;
 use crate::pipeline::containment::PausedEntry;
 
 /// The result of an applied proposal.
@@ -40,13 +41,15 @@ impl<R> AppliedResult<R> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// No leader is known. The request had no effect.
-    #[error("no leader is known; an election is in progress or the cluster has lost its quorum")]
+    #[error(
+        "no quorum: no leader is known, because a majority of the voters is unreachable or is still electing one"
+    )]
     NoLeader,
     /// The leader changed while the request was in flight. The outcome is unknown.
     #[error("the leader changed while the request was in flight; its outcome is unknown")]
     LeaderChanged,
     /// The request timed out. The outcome is unknown.
-    #[error("the request timed out; its outcome is unknown")]
+    #[error("the request timed out and its outcome is unknown; the cluster has no quorum or is overloaded")]
     TimedOut,
     /// A queue is full. The request had no effect.
     #[error("too many requests are in flight")]
@@ -231,6 +234,16 @@ pub struct ReplicaStatus {
     pub paused: Option<PausedEntry>,
     /// Whether the last attempt to take a checkpoint panicked.
     pub is_checkpoint_failing: bool,
+}
+
+impl ReplicaStatus {
+    /// Returns whether the member's revision and indexes may be reported to clients. During replay they are
+    /// lower than before the restart. A member that cannot continue its replay reports them anyway, with its
+    /// problem.
+    #[must_use]
+    pub fn may_be_reported(&self) -> bool {
+        self.replayed || self.paused.is_some() || self.failed.is_some() || planted!(ReportStatusDuringReplay)
+    }
 }
 
 /// The applied state that is visible to readers.

@@ -4,6 +4,7 @@
 //! Invariant: every byte is verified before it takes effect, by the manifest's own checksum or by a checksum
 //! stored in the manifest.
 
+use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::Arc;
 
@@ -14,8 +15,8 @@ use quorate_ids::UnsupportedFormat;
 use crate::manifest::Manifest;
 use crate::transfer::files_of;
 use crate::{
-    CHUNK_BYTES, CheckpointExport, CheckpointMeta, FileChunk, IncomingCheckpoint, MemberIdentity, OpenError,
-    ReceiveError, Unpaced,
+    CHUNK_BYTES, CheckpointExport, CheckpointMeta, ExportFile, FileChunk, IncomingCheckpoint, MemberIdentity,
+    OpenError, ReceiveError, Unpaced,
 };
 
 /// The magic number at the start of a backup.
@@ -55,6 +56,40 @@ impl CheckpointExport {
         let manifest = self.manifest();
         let len = u32::try_from(manifest.len()).expect("a manifest is smaller than 4 GiB");
         [&BACKUP_MAGIC[..], &VERSION.to_le_bytes(), &len.to_le_bytes(), &manifest].concat().into()
+    }
+
+    /// Returns a reader that yields this checkpoint as a backup.
+    #[must_use]
+    pub fn into_backup_reader(self) -> impl Read + 'static {
+        let (pending, files) = (self.backup_header(), self.files().into());
+        BackupReader { export: self, pending, files, offset: 0 }
+    }
+}
+
+struct BackupReader {
+    export: CheckpointExport,
+    pending: Bytes,
+    /// The files that are left, and the next offset in the first of them.
+    files: VecDeque<ExportFile>,
+    offset: u64,
+}
+
+impl Read for BackupReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.pending.is_empty() {
+            let Some(file) = self.files.front() else { return Ok(0) };
+            if self.offset >= file.len {
+                self.files.pop_front();
+                self.offset = 0;
+                continue;
+            }
+            let chunk = self.export.read_chunk(&file.name, self.offset, CHUNK_BYTES);
+            self.pending = chunk.map_err(io::Error::other)?.bytes;
+            self.offset += self.pending.len() as u64;
+        }
+        let bytes = self.pending.split_to(buffer.len().min(self.pending.len()));
+        buffer[..bytes.len()].copy_from_slice(&bytes);
+        Ok(bytes.len())
     }
 }
 

@@ -45,6 +45,7 @@ mod planted {
         ("respond-before-visible", Mutant::Member(Member::RespondBeforeVisible)),
         ("serve-before-replay", Mutant::Member(Member::ServeBeforeReplay)),
         ("drop-watch-event", Mutant::Models(Models::DropWatchEvent)),
+        ("progress-before-start", Mutant::Models(Models::ProgressBeforeStart)),
         ("keep-watch-events", Mutant::Models(Models::KeepWatchEvents)),
         ("forward-twice", Mutant::Member(Member::ForwardTwice)),
         ("reject-unknown-outcome", Mutant::Member(Member::RejectUnknownOutcome)),
@@ -101,6 +102,12 @@ mod planted {
         ("skip-without-all-reports", Mutant::Member(Member::SkipWithoutAllReports)),
         ("ignore-uncommitted-skips", Mutant::Member(Member::IgnoreUncommittedSkips)),
         ("commit-ahead-of-skips", Mutant::Member(Member::CommitAheadOfSkips)),
+        ("move-without-demotion", Mutant::Member(Member::MoveWithoutDemotion)),
+        ("keep-progress-of-old-address", Mutant::Member(Member::KeepProgressOfOldAddress)),
+        ("keep-old-address-connected", Mutant::Member(Member::KeepOldAddressConnected)),
+        ("adopt-unfinished-move", Mutant::Member(Member::AdoptUnfinishedMove)),
+        ("campaign-during-move", Mutant::Member(Member::CampaignDuringMove)),
+        ("report-status-during-replay", Mutant::Member(Member::ReportStatusDuringReplay)),
         ("count-empty-tables", Mutant::Models(Models::CountEmptyTables)),
         ("keep-all-events", Mutant::Models(Models::KeepAllEvents)),
         ("cache-untrimmed-chunks", Mutant::Store(Store::CacheUntrimmedChunks)),
@@ -201,11 +208,18 @@ impl Mutant {
                         | Member::SkipWithoutAllReports
                         | Member::IgnoreUncommittedSkips
                         | Member::CommitAheadOfSkips
+                        | Member::MoveWithoutDemotion
+                        | Member::KeepProgressOfOldAddress
+                        | Member::KeepOldAddressConnected
+                        | Member::AdoptUnfinishedMove
+                        | Member::CampaignDuringMove
+                        | Member::ReportStatusDuringReplay
                         | Member::CommitBeforeEntries
                         | Member::ForgetForceNewCluster
                         | Member::LeaveAtOnce
                 ) | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
+                    | Self::Models(quorate_models::mutants::Mutant::ProgressBeforeStart)
                     | Self::Models(quorate_models::mutants::Mutant::RejectBeforeLoading)
                     | Self::Store(quorate_store::mutants::Mutant::KeepRolledBackChanges)
             )

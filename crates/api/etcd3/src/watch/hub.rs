@@ -11,7 +11,8 @@
 //! - Watchers are removed or parked only between revisions, so no event is lost or duplicated.
 //! - A watcher never receives an event that its user may no longer read. Whenever users or roles have
 //!   changed, permissions are checked again after the events are read and before they are queued.
-//! - Progress up to a revision is reported only after all events up to it are queued.
+//! - Progress up to a revision is reported only after all events up to it are queued, and never if a
+//!   client that resumes after it would receive events from before the start of its watch.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher as _, RandomState};
@@ -599,7 +600,7 @@ impl WatchHub {
         state.progress_requests.retain(|id| {
             let Some(stream) = state.streams.get(id) else { return false };
             let synced = stream.watchers.values().all(|slot| match slot {
-                WatcherSlot::Active(watch) => state.set.is_synced(*watch),
+                WatcherSlot::Active(watch) => state.set.progress_of(*watch).is_some(),
                 WatcherSlot::Parked(_) => false,
             });
             if synced {
@@ -617,7 +618,7 @@ impl WatchHub {
         let reached = Revision(state.set.next_revision().0 - 1);
         for (watch, target) in &mut state.targets {
             let was_sent = std::mem::replace(&mut target.was_sent, false);
-            if !target.progress_notify || was_sent || !state.set.is_synced(*watch) {
+            if !target.progress_notify || was_sent || state.set.progress_of(*watch).is_none() {
                 continue;
             }
             if let Some(stream) = state.streams.get(&target.stream)

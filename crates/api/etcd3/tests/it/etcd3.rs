@@ -154,6 +154,15 @@ async fn a_watcher_gets_each_change_once_and_in_order() {
     assert_eq!((progress.watch_id, progress.events.len()), (-1, 0));
     assert_eq!(progress.header.expect("the response has a header").revision, 5);
 
+    // A client would resume after the revision of a notification, which must not precede the start of a watch.
+    assert!(watch.create(watch_range("future", "", 8)).await.created);
+    watch.send(pb::watch_request::RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await;
+    for _ in 6..8 {
+        let unwatched = pb::PutRequest { key: "unwatched".into(), ..Default::default() };
+        client.put(unwatched).await.expect("the put succeeds");
+    }
+    assert_eq!(watch.next().await.header.expect("the response has a header").revision, 7);
+
     let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..watch_range("x", "", 0) }).await;
     assert!(duplicate.created && !duplicate.canceled);
     let duplicate = watch.create(pb::WatchCreateRequest { watch_id: 7, ..watch_range("x", "", 0) }).await;

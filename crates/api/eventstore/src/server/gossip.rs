@@ -10,9 +10,11 @@ use quorate_dns::{Resolver, SrvRecord};
 use quorate_http::HttpRequest;
 use quorate_net::listener::{self, ApiSet, ListenError};
 use quorate_server::ports::listen_config;
+use quorate_server::server::HandleSource;
 use quorate_server::tls;
 use quorate_server::validation::ValidatedConfig;
 use quorate_tls::{TlsConnector, TlsError};
+use tokio::task::JoinSet;
 
 use super::bootstrap_vote;
 use crate::bootstrap::{BootstrapApi, BootstrapState, BootstrapStep, DiscoveryError, PATH};
@@ -126,6 +128,41 @@ async fn fetch_status(seed: Seed, tls: Option<&TlsConnector>) -> Option<Bootstra
     serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
 }
 
+/// Fetches the bootstrap states of all nodes that respond.
+async fn poll_seeds(
+    seeds: &GossipSeeds,
+    resolver: &Resolver,
+    tls: Option<&Arc<TlsConnector>>,
+) -> Vec<BootstrapState> {
+    let fetch = |seed| {
+        let tls = tls.cloned();
+        async move { fetch_status(seed, tls.as_deref()).await }
+    };
+    let requests: JoinSet<_> = seeds.addresses(resolver).await.into_iter().map(fetch).collect();
+    requests.join_all().await.into_iter().flatten().collect()
+}
+
+/// While the member has no leader, tells it the current peer URLs of the seeds, which may all have changed.
+/// Ends with the server.
+pub(super) async fn supply_peer_hints(
+    member: HandleSource,
+    gossip: GossipOptions,
+    tls: Option<Arc<TlsConnector>>,
+) {
+    let GossipOptions { seeds, interval, .. } = gossip;
+    let resolver = Resolver::from_system();
+    while let Some(has_leader) = member.current().map(|handle| handle.status().leader.is_some()) {
+        if !has_leader {
+            let nodes = poll_seeds(&seeds, &resolver, tls.as_ref()).await;
+            let voters = nodes.into_iter().filter(|node| !node.is_read_only);
+            if let Some(handle) = member.current() {
+                handle.set_peer_hints(voters.map(|node| node.own).collect());
+            }
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
 /// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
 /// client ports. The ports are released before it returns.
 pub(crate) async fn discover_cluster(
@@ -153,19 +190,7 @@ pub(crate) async fn discover_cluster(
     let resolver = Resolver::from_system();
     let mut last_logged_at = None;
     let result = loop {
-        let requests: Vec<_> = seeds
-            .addresses(&resolver)
-            .await
-            .into_iter()
-            .map(|seed| {
-                let connector: Option<Arc<TlsConnector>> = connector.clone();
-                tokio::spawn(async move { fetch_status(seed, connector.as_deref()).await })
-            })
-            .collect();
-        let mut responses = Vec::new();
-        for request in requests {
-            responses.extend(request.await.ok().flatten());
-        }
+        let responses = poll_seeds(seeds, &resolver, connector.as_ref()).await;
         match status.process_round(&responses, size, quorate_tls::random() as u64) {
             Ok(BootstrapStep::Poll) => {}
             Ok(BootstrapStep::Bootstrap(peers)) => break Ok(DiscoveredCluster::New(peers)),

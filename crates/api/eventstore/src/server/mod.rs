@@ -64,6 +64,9 @@ pub struct Settings {
     pub traces: Option<quorate_server::traces::TraceSettings>,
     /// The number of nodes in a new cluster. A majority of them is required to bootstrap it.
     pub cluster_size: usize,
+    /// Whether the operator has explicitly set a cluster size of 1. A data directory from a larger cluster then
+    /// becomes a new single-node cluster.
+    pub standalone: bool,
     /// Where to find the other nodes. `None` means that there are no others.
     pub seeds: Option<GossipSeeds>,
     /// The interval at which the other nodes are polled until a cluster exists.
@@ -211,6 +214,7 @@ impl Settings {
             hosts: Vec::new(),
             traces: None,
             cluster_size: 1,
+            standalone: false,
             seeds: None,
             gossip_interval: Duration::from_millis(500),
             read_only: false,
@@ -273,6 +277,8 @@ impl Settings {
         config.member.data_dir = self.data_dir.clone();
         config.member.initial_cluster_token = "eventstore".to_owned();
         config.member.learners_max = LEARNERS_MAX;
+        config.member.is_named_after_address = true;
+        config.member.standalone = self.standalone;
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
             self.append_bytes_max.saturating_add(APPEND_OVERHEAD_BYTES).min(COMMAND_BYTES_MAX);
@@ -359,14 +365,24 @@ pub struct NodeOptions {
 
 /// Like [`start`], with the settings that every server has given separately.
 pub async fn start_node(
-    config: ServerConfig,
+    mut config: ServerConfig,
     options: &NodeOptions,
     shared: SharedApis,
 ) -> Result<Server, StartError> {
-    let data_dir = config.member.data_dir.clone();
-    let server = start_member(config, options, shared).await?;
-    bootstrap_vote::store(data_dir.as_deref(), None)?;
-    if let Some(accounts) = options.accounts.clone() {
+    let mut options = options.clone();
+    if let Some(gossip) = &options.gossip {
+        // A read-only replica is not one of the nodes that may bootstrap a cluster.
+        config.member.cluster_size = Some(if gossip.read_only { 1 } else { gossip.cluster_size });
+        options.api.is_read_only = gossip.read_only;
+    }
+    let server = start_member(config.clone(), &options, shared).await?;
+    bootstrap_vote::store(config.member.data_dir.as_deref(), None)?;
+    if let Some(gossip) = options.gossip {
+        let validated = config.check().map_err(server::StartError::from)?;
+        let connector = tls::peer_tls(&validated).map_err(GossipError::from)?.connector;
+        tokio::spawn(gossip::supply_peer_hints(server.handle_source(), gossip, connector));
+    }
+    if let Some(accounts) = options.accounts {
         tokio::spawn(crate::bootstrap_accounts(server.handle(), accounts));
     }
     Ok(server)

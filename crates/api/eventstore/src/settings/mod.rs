@@ -433,6 +433,7 @@ impl OptionValues {
             internal_http_port: self.number("IntHttpPort")?,
             tcp_port: self.number("ExtTcpPort")?,
             cluster_size,
+            standalone: cluster_size == 1 && seeds.is_none() && self.explicit.contains_key("ClusterSize"),
             seeds,
             gossip_interval: Duration::from_millis(self.number("GossipIntervalMs")?.unwrap_or(500)),
             console: self.text("Console").to_owned(),

@@ -18,6 +18,7 @@
 
 mod apply_loop;
 mod background;
+mod copies;
 mod data_format;
 mod dir_lock;
 mod inbox;
@@ -25,6 +26,7 @@ mod inline;
 mod joiner;
 mod logging;
 mod offline;
+mod ownership;
 mod peer_http;
 mod pool;
 mod pressure;
@@ -50,6 +52,7 @@ pub use inline::enable_inline_stages;
 pub(crate) use inline::{LogQueue, runs_stages_inline};
 pub use logging::with_current_subscriber;
 pub use offline::{StoppedMember, StoppedMemberError};
+pub use ownership::{COPIED_FILE, MOVED_FILE};
 pub use peer_http::{HttpConnection, PeerHttp};
 pub(crate) use pool::BlockingPool;
 pub use restored::{RESTORING_FILE, RestoredDataError, read_restored_data, write_restored_data};

@@ -21,7 +21,8 @@ pub enum StopReason {
     Requested,
     /// The member was removed from the cluster.
     Removed,
-    /// The member left the cluster that it bootstrapped alone, to merge into another.
+    /// The member left the cluster that it bootstrapped alone, to merge into another, or its data directory
+    /// is a copy that all nodes bootstrap a new cluster from.
     /// [`RunningMember::resume`] continues in the new cluster.
     Merged,
     /// The member cannot continue, for the given reason.
@@ -71,7 +72,11 @@ impl RunningMember {
     pub fn resume(mut self) -> Result<Self, StartError> {
         self.shut_down();
         let resources = self.restart.take().expect("a running member holds its restart resources");
+        let cluster_of_copies = crate::locks::locked(&self.handle.shared.cluster_of_copies).take();
         drop(self);
+        if let Some(new) = cluster_of_copies {
+            resources.bootstrap_from_copy(new)?;
+        }
         super::start::start_with(resources)
     }
 

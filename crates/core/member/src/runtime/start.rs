@@ -11,7 +11,7 @@ use quorate_models::ChangeFeeds;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_replica::envelope;
 use quorate_replica::event::{MemberEvent, PeerInfo};
-use quorate_replica::joining::{JoinRejection, running_majority_lists_member};
+use quorate_replica::joining::{ClusterOfCopies, JoinRejection, running_majority_lists_member};
 use quorate_replica::membership::limits::check_attributes;
 use quorate_replica::membership::{Member, MemberList, cluster_id, member_id};
 use quorate_replica::opening::{
@@ -29,6 +29,7 @@ use super::data_format::check_data_format;
 use super::dir_lock::lock_dir;
 use super::inbox::Inbox;
 use super::inline::{LogQueue, StageSlot};
+use super::ownership::check_owner;
 use super::pool::BlockingPool;
 use super::pressure::MemtablePressure;
 use super::restored::{FirstStart, RestoredDataError};
@@ -37,7 +38,7 @@ use super::seeding::InitialMembers;
 use super::threads::{self, Clock, ThreadContext};
 use super::timed_disk::TimedDisk;
 use super::transport::{self, Transport};
-use super::{apply_loop, background, joiner, nanos, stalls};
+use super::{apply_loop, background, copies, joiner, nanos, stalls};
 use crate::config::{Config, InitialState, JoinConfig};
 use crate::handle::{MemberHandle, SharedMemberState};
 use crate::large_commands::LargeCommandLimits;
@@ -65,7 +66,8 @@ pub enum StartError {
     #[error(
         "the data directory belongs to member {found_member} ({found_name}) of cluster {found_cluster} \
          with the peer URL {found_urls}, not to {name} with {urls}; give each member its own data \
-         directory"
+         directory. If this node is that member, create the file 'moved' in the directory; if all nodes \
+         start from a copy of it, create the file 'copied'"
     )]
     OtherMember {
         found_name: String,
@@ -99,6 +101,13 @@ pub enum StartError {
          member's, stop them first"
     )]
     MajorityRunning,
+    #[error(
+        "this node is configured to run alone, but its data directory and address are those of a member of a \
+         running cluster; configure the cluster's size and nodes, or use a copy at another address"
+    )]
+    StandaloneInRunningCluster,
+    #[error("cannot bootstrap a new cluster from this copy of a data directory, which is unchanged: {0}")]
+    Copy(Box<dyn std::error::Error + Send + Sync>),
 }
 
 impl StartError {
@@ -112,6 +121,13 @@ pub struct StartResources {
     config: Config,
     listeners: Vec<transport::PeerListener>,
     disks: Disks,
+}
+
+impl StartResources {
+    /// Replaces the stopped member's data with that of an initial member of `new`.
+    pub(super) fn bootstrap_from_copy(&self, new: ClusterOfCopies) -> Result<(), StartError> {
+        copies::bootstrap_from_copy(&self.config, &self.disks, new)
+    }
 }
 
 /// Starts a member: binds its peer listeners, opens its data and spawns its threads. Returns before a leader
@@ -139,6 +155,9 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
             "discarding this member's log and store as requested; it will start as a new incarnation"
         );
         discard_data(&config, &disks)?;
+    }
+    if config.standalone && !config.force_new_cluster {
+        detach_if_copied(&config, &disks)?;
     }
     if let Some(join) = &config.join {
         join_by_request(&config, join, &disks)?;
@@ -168,8 +187,10 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     // If the log and the store share a disk, pass the same object for both. Two objects would keep two
     // reserves in the same file.
     let wal_disk = if Arc::ptr_eq(&disks.wal, &disks.data) { disk.clone() } else { timed(&disks.wal) };
-    let stages = open(&wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
-    check_owner(config, &stages)?;
+    let mut stages = open(&wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
+    check_owner(config, stages.identity, &stages.committed_members)?;
+    copies::record_standalone(config);
+    stages.log_loop.set_advertised_urls(config.advertise_peer_urls.clone());
     report_initial_configuration(config, existed, &stages);
     log_tail_recovery(&stages);
     let registry =
@@ -206,7 +227,7 @@ fn join_by_request(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<
         .map_err(StartError::io("cannot record the cluster to join"))
 }
 
-/// Returns the identity stored in the data directory and the member list of its last checkpoint.
+/// Returns the identity stored in the data directory and its committed member list.
 fn read_identity_and_members(
     config: &Config,
     disks: &Disks,
@@ -215,7 +236,7 @@ fn read_identity_and_members(
     let without_force = OpenConfig { force_new_cluster: false, ..open_config(config) };
     let stages = open(&disks.wal, &disks.data, without_force, None, feeds, now)?;
     log_tail_recovery(&stages);
-    Ok((stages.identity, stages.members))
+    Ok((stages.identity, stages.committed_members))
 }
 
 fn was_removed(config: &Config, join: &JoinConfig, disks: &Disks) -> Result<bool, StartError> {
@@ -234,6 +255,22 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
     let is_majority_running =
         running_majority_lists_member(&responses, identity, &config.advertise_peer_urls);
     if is_majority_running { Err(StartError::MajorityRunning) } else { Ok(()) }
+}
+
+/// Makes a new single-member cluster of a directory that comes from a larger one.
+fn detach_if_copied(config: &Config, disks: &Disks) -> Result<(), StartError> {
+    if copies::has_run_alone(config) || !holds_data(config, disks)? {
+        return Ok(());
+    }
+    let (identity, members) = read_identity_and_members(config, disks)?;
+    if members.is_sole_voter(identity.member) {
+        return Ok(());
+    }
+    let responses = joiner::fetch_member_lists(config, &members)?;
+    if running_majority_lists_member(&responses, identity, &config.advertise_peer_urls) {
+        return Err(StartError::StandaloneInRunningCluster);
+    }
+    copies::bootstrap_from_copy(config, disks, copies::cluster_of_one(config))
 }
 
 /// The disks for the log and for all other data, which may be the same, and the lock on the data directory.
@@ -263,6 +300,7 @@ pub(super) fn disks(config: &Config) -> Result<Disks, StartError> {
     }
     let disk = open_disk(data_dir)?;
     let lock = lock_dir(data_dir)?;
+    copies::finish_replacement(data_dir, config.wal_dir.as_deref())?;
     let wal_disk = config.wal_dir.as_ref().map_or_else(|| Ok(disk.clone()), open_disk)?;
     Ok(Disks { wal: wal_disk, data: disk, _lock: Some(lock) })
 }
@@ -443,29 +481,6 @@ pub(super) fn configured_members(entries: &[(String, String)], token: &str) -> V
     members
 }
 
-/// Rejects a data directory that belongs to another member, of this or of another cluster.
-fn check_owner(config: &Config, stages: &ReplicaStages) -> Result<(), StartError> {
-    let Some(owner) = stages.members.get(stages.identity.member) else { return Ok(()) };
-    let is_name_taken =
-        stages.members.iter().any(|member| member.id != owner.id && member.name == config.name);
-    let shares_url = owner.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url));
-    // If only the member's addresses changed, it keeps its name, and so do the other members.
-    let is_known_name = |name: &String| stages.members.iter().any(|member| member.name == *name);
-    let has_new_addresses =
-        owner.name == config.name && config.initial_cluster.iter().all(|(name, _)| is_known_name(name));
-    if !is_name_taken && (shares_url || has_new_addresses) {
-        return Ok(());
-    }
-    Err(StartError::OtherMember {
-        found_name: owner.name.clone(),
-        found_urls: owner.peer_urls.join(",").into(),
-        urls: config.advertise_peer_urls.join(",").into(),
-        found_member: stages.identity.member,
-        found_cluster: stages.identity.cluster,
-        name: config.name.clone(),
-    })
-}
-
 fn spawn_threads(
     mut resources: StartResources,
     stages: ReplicaStages,
@@ -482,8 +497,16 @@ fn spawn_threads(
     let peer_addresses = listeners.iter().map(|listener| listener.address.clone()).collect();
     let log = Arc::new(LogQueue::new().map_err(StartError::io("cannot create the log loop's timer"))?);
     let known_peers = registry.all();
-    let transport = Transport::start(config, &stages, registry, listeners, log.clone(), metrics.clone())
-        .map_err(StartError::io("cannot start the peer thread"))?;
+    let transport = Transport::start(
+        config,
+        &stages,
+        registry,
+        resources.disks.data.clone(),
+        listeners,
+        log.clone(),
+        metrics.clone(),
+    )
+    .map_err(StartError::io("cannot start the peer thread"))?;
     for (member, incarnation) in known_peers {
         log.inbox.force_push(LogInput::PeerSeen { member, incarnation });
     }
@@ -516,10 +539,14 @@ fn spawn_threads(
         connector: config.peer_tls.connector.clone(),
         active_admissions: AtomicUsize::new(0),
         peer_tokens: transport.peer_tokens(),
+        peer_hints: Mutex::default(),
+        advertised_peer_urls: config.advertise_peer_urls.clone(),
+        cluster_of_copies: Mutex::default(),
+        is_moving: AtomicBool::new(false),
         data_disk: config.data_dir.is_some().then(|| resources.disks.data.clone()),
     });
-    transport.serve_join_requests(MemberHandle { shared: shared.clone() });
     let (stopped_sender, stopped) = watch::channel(None);
+    transport.attach(MemberHandle { shared: shared.clone() }, stopped_sender.clone());
     let context = Arc::new(ThreadContext {
         shared: shared.clone(),
         clock,

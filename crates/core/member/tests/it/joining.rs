@@ -70,7 +70,7 @@ async fn write_first_key(handle: &MemberHandle) {
 }
 
 /// Waits until a member has abandoned its cluster, and resumes it in the cluster that it merged into.
-async fn resume_after_merge(member: RunningMember) -> RunningMember {
+pub async fn resume_after_merge(member: RunningMember) -> RunningMember {
     let mut stopped = member.stopped();
     let reason = tokio::time::timeout(TIMEOUT, stopped.wait_for(Option::is_some))
         .await

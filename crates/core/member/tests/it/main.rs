@@ -4,6 +4,7 @@ mod full_disk;
 mod joining;
 mod large;
 mod membership;
+mod moving;
 mod non_members;
 mod offline;
 mod panics;

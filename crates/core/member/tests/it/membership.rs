@@ -397,7 +397,7 @@ fn learner_is_promoted_automatically_if_configured() {
 }
 
 /// Waits until every member knows the incarnation of every member.
-async fn wait_for_incarnations(members: &[&RunningMember]) {
+pub async fn wait_for_incarnations(members: &[&RunningMember]) {
     let deadline = Instant::now() + TIMEOUT;
     let knows_all = |member: &&RunningMember| {
         let list = member.handle().members();

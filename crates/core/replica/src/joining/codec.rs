@@ -4,12 +4,12 @@ use bytes::Bytes;
 use quorate_ids::{ClusterId, Incarnation};
 
 use super::{
-    JoinDecodeError, JoinRejection, JoinRequest, JoinResponse, JoiningMember, MemberDescription,
-    MemberListReport, MembershipOffer, MergeRejection, PeerStatus,
+    JoinDecodeError, JoinRejection, JoinRequest, JoinResponse, JoiningMember, LocationReport,
+    MemberDescription, MemberListReport, MembershipOffer, MergeRejection, MoveRequest, PeerStatus,
 };
 use crate::fields::{self, FieldWriter};
 use crate::membership::MemberList;
-use crate::peering::PeerToken;
+use crate::peering::{DirectoryKey, PeerToken};
 use crate::request::MembershipRejection;
 
 const MAGIC: u32 = 0x514a_4f49;
@@ -33,7 +33,7 @@ fn read_header<'a>(bytes: &'a [u8]) -> DecodeResult<(FieldDecoder<'a>, u8)> {
     Ok((r, kind))
 }
 
-fn read_member_list(r: &mut FieldDecoder<'_>) -> DecodeResult<MemberList> {
+pub(super) fn read_member_list(r: &mut FieldDecoder<'_>) -> DecodeResult<MemberList> {
     MemberList::decode(&r.bytes()?).map_err(|_| JoinDecodeError)
 }
 
@@ -75,6 +75,8 @@ impl JoinRequest {
             Self::Members => write_header(4).finish(),
             Self::VerifyToken { requester: by, token } => write_header(5).u64(by.0).u128(token.0).finish(),
             Self::Status { requester: by, token } => write_header(6).u64(by.0).u128(token.0).finish(),
+            Self::Locate => write_header(20).finish(),
+            Self::Move(request) => request.write(&mut write_header(21)).finish(),
         }
     }
 
@@ -93,6 +95,8 @@ impl JoinRequest {
             4 => Self::Members,
             5 => Self::VerifyToken { requester: r.id()?, token: PeerToken(r.u128()?) },
             6 => Self::Status { requester: r.id()?, token: PeerToken(r.u128()?) },
+            20 => Self::Locate,
+            21 => Self::Move(MoveRequest::read(&mut r)?),
             _ => return Err(JoinDecodeError),
         };
         r.finish(request)
@@ -139,7 +143,10 @@ impl JoinResponse {
             Self::Members(MemberListReport { cluster, reporter: by, members }) => {
                 write_header(6).u64(cluster.0).u64(by.0).bytes(members.encode()).finish()
             }
-            Self::TokenVerified(is_verified) => write_header(7).flag(*is_verified).finish(),
+            Self::TokenVerified(None) => write_header(7).flag(false).finish(),
+            Self::TokenVerified(Some(key)) => write_header(7).flag(true).u128(key.0).finish(),
+            Self::Location(report) => report.write(&mut write_header(20)).finish(),
+            Self::Moved => write_header(21).finish(),
             Self::Status(status) => status.write(&mut write_header(8)).finish(),
         }
     }
@@ -172,8 +179,10 @@ impl JoinResponse {
                 reporter: r.id()?,
                 members: read_member_list(&mut r)?,
             }),
-            7 => Self::TokenVerified(r.u8()? != 0),
+            7 => Self::TokenVerified(if r.u8()? == 0 { None } else { Some(DirectoryKey(r.u128()?)) }),
             8 => Self::Status(PeerStatus::read(&mut r)?),
+            20 => Self::Location(LocationReport::read(&mut r)?),
+            21 => Self::Moved,
             _ => return Err(JoinDecodeError),
         };
         r.finish(response)
@@ -213,6 +222,13 @@ mod tests {
             JoinRequest::Merge(offer),
             JoinRequest::Members,
             verify_token,
+            JoinRequest::Locate,
+            JoinRequest::Move(MoveRequest {
+                identity: quorate_ids::MemberIdentity::default(),
+                peer_urls: vec!["http://new:1".to_owned()],
+                token: PeerToken(5),
+                is_confirmed: true,
+            }),
         ]
     }
 
@@ -237,8 +253,14 @@ mod tests {
                 members: members(),
             }),
             JoinResponse::Merged,
-            JoinResponse::TokenVerified(true),
-            JoinResponse::TokenVerified(false),
+            JoinResponse::TokenVerified(Some(DirectoryKey(1 << 100))),
+            JoinResponse::TokenVerified(None),
+            JoinResponse::Moved,
+            JoinResponse::Location(LocationReport {
+                process: 4,
+                members: members(),
+                ..LocationReport::default()
+            }),
             JoinResponse::Status(PeerStatus {
                 version: "1".into(),
                 applied: 2,

@@ -27,17 +27,19 @@
 mod admission;
 mod attempt;
 mod codec;
+mod location;
 mod peer_status;
 mod policy;
 
 use quorate_ids::{ClusterId, Incarnation, MemberId, MemberIdentity};
 
 use crate::membership::{Member, MemberList};
-use crate::peering::PeerToken;
+use crate::peering::{DirectoryKey, PeerToken};
 use crate::request::{MembershipRejection, RequestError};
 
 pub use admission::{Admission, AdmissionAction, AdmissionInput, AdmissionTimeouts, HostView};
 pub use attempt::{JoinAction, JoinAttempt, JoinAttemptError};
+pub use location::{ClusterOfCopies, LocationReport, MoveRequest};
 pub use peer_status::PeerStatus;
 pub use policy::JoinPolicy;
 
@@ -162,6 +164,10 @@ pub enum JoinRequest {
     VerifyToken { requester: MemberId, token: PeerToken },
     /// Asks for the receiver's status on behalf of `requester`, which authenticates with its token.
     Status { requester: MemberId, token: PeerToken },
+    /// Asks the receiver who and where it is.
+    Locate,
+    /// Asks the receiver's cluster to reach the sender at a new address.
+    Move(MoveRequest),
 }
 
 /// A membership that is offered to a running member.
@@ -199,8 +205,12 @@ pub enum JoinResponse {
     Members(MemberListReport),
     /// The responder accepted the offer and is a member of the offering cluster.
     Merged,
-    /// Whether the token belongs to the responder.
-    TokenVerified(bool),
+    /// The responder's directory key for the requester, or `None` if the token is not the responder's.
+    TokenVerified(Option<DirectoryKey>),
+    /// The responder's identity and addresses.
+    Location(LocationReport),
+    /// The responder reaches the requester at its new address.
+    Moved,
     /// The responder's status.
     Status(PeerStatus),
     /// The join was rejected.

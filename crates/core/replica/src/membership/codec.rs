@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use quorate_ids::{Incarnation, LogIndex};
 
-use super::{Member, MemberList, MembershipDecodeError, MembershipRequest};
+use super::{Member, MemberList, MembershipDecodeError, MembershipRequest, MoveKind};
 use crate::fields::{FieldDecoder, FieldWriter};
 
 const LIST_VERSION: u8 = 2;
 const LEARNER: u8 = 1;
 const AUTO_PROMOTE: u8 = 2;
 const JOINING: u8 = 4;
+/// The member's address version follows its incarnation. Otherwise it is zero.
+const MOVED: u8 = 8;
 
 impl MemberList {
     #[must_use]
@@ -19,8 +21,12 @@ impl MemberList {
         w.u8(LIST_VERSION).list(self.members.values(), |w, member| {
             let flags = flag(member.is_learner, LEARNER)
                 | flag(member.auto_promote, AUTO_PROMOTE)
-                | flag(member.is_joining, JOINING);
+                | flag(member.is_joining, JOINING)
+                | flag(member.address_version > 0, MOVED);
             w.u64(member.id.0).u8(flags).u64(member.incarnation.0);
+            if member.address_version > 0 {
+                w.u64(member.address_version);
+            }
             w.bytes(&member.name).strings(&member.peer_urls).strings(&member.client_urls)
         });
         w.list(&self.removed, |w, id| w.u64(id.0)).finish()
@@ -34,10 +40,14 @@ impl MemberList {
         let mut list = Self::default();
         for _ in 0..r.u32()? {
             let (id, flags) = (r.id()?, r.u8()?);
-            if flags & !(LEARNER | AUTO_PROMOTE | JOINING) != 0 {
+            if flags & !(LEARNER | AUTO_PROMOTE | JOINING | MOVED) != 0 {
                 return Err(MembershipDecodeError);
             }
             let incarnation = Incarnation(r.u64()?);
+            let address_version = if flags & MOVED == 0 { 0 } else { r.u64()? };
+            if flags & MOVED != 0 && address_version == 0 {
+                return Err(MembershipDecodeError);
+            }
             let (name, peer_urls, client_urls) = (r.string()?, r.strings()?, r.strings()?);
             let member = Member {
                 id,
@@ -48,6 +58,7 @@ impl MemberList {
                 incarnation,
                 auto_promote: flags & AUTO_PROMOTE != 0,
                 is_joining: flags & JOINING != 0,
+                address_version,
             };
             list.members.insert(id, member);
         }
@@ -77,6 +88,7 @@ impl MembershipRequest {
             Self::Demote { id, unresponsive_for_nanos } => w.u8(7).u64(id.0).u64(*unresponsive_for_nanos),
             Self::RecordIncarnation { id, incarnation } => w.u8(8).u64(id.0).u64(incarnation.0),
             Self::SkipEntry { index } => w.u8(9).u64(index.0),
+            Self::Move { id, peer_urls, kind } => w.u8(10).u64(id.0).strings(peer_urls).u8(*kind as u8),
         }
         .finish()
     }
@@ -108,6 +120,16 @@ impl MembershipRequest {
             7 => Self::Demote { id: r.id()?, unresponsive_for_nanos: r.u64()? },
             8 => Self::RecordIncarnation { id: r.id()?, incarnation: Incarnation(r.u64()?) },
             9 => Self::SkipEntry { index: LogIndex(r.u64()?) },
+            10 => Self::Move {
+                id: r.id()?,
+                peer_urls: r.strings()?,
+                kind: match r.u8()? {
+                    0 => MoveKind::Voter,
+                    1 => MoveKind::Learner,
+                    2 => MoveKind::Confirmed,
+                    _ => return Err(MembershipDecodeError),
+                },
+            },
             _ => return Err(MembershipDecodeError),
         };
         r.finish(request)

@@ -57,7 +57,9 @@ impl MembershipRequest {
     pub fn check_limits(&self) -> Result<(), MembershipRejection> {
         match self {
             Self::Add { name, peer_urls, .. } => check_attributes(name, peer_urls, &[]),
-            Self::Update { peer_urls, .. } => check_attributes("", peer_urls, &[]),
+            Self::Update { peer_urls, .. } | Self::Move { peer_urls, .. } => {
+                check_attributes("", peer_urls, &[])
+            }
             Self::Publish { name, client_urls, .. } => check_attributes(name, &[], client_urls),
             Self::Join { name, peer_urls, client_urls, .. } => check_attributes(name, peer_urls, client_urls),
             Self::Remove { .. }

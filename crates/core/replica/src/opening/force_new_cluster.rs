@@ -72,7 +72,7 @@ pub(crate) fn remove_all_others(
     (snapshot_meta, applied): (&SnapshotMeta, LogIndex),
     member_id: MemberId,
 ) -> Result<(), OpenError> {
-    let (members, timestamps) = state_at_log_end(recovered, snapshot_meta, applied)?;
+    let (members, timestamps) = state_at(recovered, snapshot_meta, applied, recovered.last_index)?;
     if members.get(member_id).is_none() {
         return Err(OpenError::Removed);
     }
@@ -125,15 +125,18 @@ fn commit_all(
     Ok(())
 }
 
-/// Returns the member list after applying the entire log, and the highest timestamps in it.
-fn state_at_log_end(
+/// Returns the member list after applying the log up to `last`, and the highest timestamps up to there.
+pub(super) fn state_at(
     recovered: &RecoveredWal,
     snapshot_meta: &SnapshotMeta,
     applied: LogIndex,
+    last: LogIndex,
 ) -> Result<(MemberList, (ClusterTime, WallTime)), OpenError> {
     let (mut members, mut timestamps) =
         (snapshot_meta.members.clone(), (snapshot_meta.cluster_time, snapshot_meta.wall_time));
-    for (index, term, payload) in recovered.entries.iter().filter(|(index, _, _)| *index > applied) {
+    for (index, term, payload) in
+        recovered.entries.iter().filter(|(index, _, _)| *index > applied && *index <= last)
+    {
         let entry = decode_entry(*index, *term, payload.clone()).ok_or(OpenError::Entry(*index))?;
         let Some(envelope) = envelope_of(&entry) else { continue };
         let envelope = envelope.map_err(|_| OpenError::Entry(*index))?;

@@ -190,7 +190,12 @@ pub struct ReplicaStages {
     pub checkpoint: CheckpointStage,
     pub transfer: TransferStage,
     pub store: Store,
+    /// The member list of the store's checkpoint.
     pub members: MemberList,
+    /// The member list after the entries that are known to be committed.
+    pub committed_members: MemberList,
+    /// The last entry of the log.
+    pub log_end: SnapshotId,
     /// The location at which recovery truncated the WAL, if it did.
     pub truncated_tail: Option<TailLocation>,
     /// The location at which recovery repaired records near the end of the WAL, if it did.
@@ -247,6 +252,10 @@ pub fn open(
     let mut consensus = Consensus::new(config.consensus, restored)?;
     offer_checkpoint(&mut consensus, point, &snapshot_meta.membership);
     let members = snapshot_meta.members.clone();
+    let committed = recovered.hard_state.commit;
+    // An entry that cannot be decoded is reported when it is applied.
+    let committed_members = force_new_cluster::state_at(&recovered, &snapshot_meta, point.index, committed)
+        .map_or_else(|_| members.clone(), |(members, _)| members);
     let implied_version = config
         .log_loop
         .kinds
@@ -282,6 +291,8 @@ pub fn open(
         transfer: TransferStage::new(disk.clone(), store.clone(), identity, generation, reserve.clone()),
         store,
         members,
+        committed_members,
+        log_end: SnapshotId { index: recovered.last_index, term: recovered.last_term },
         truncated_tail: recovered.truncated_tail,
         repaired_tail: recovered.repaired_tail,
     };

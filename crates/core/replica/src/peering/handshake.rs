@@ -43,10 +43,11 @@ pub enum HandshakeRejection {
     Impostor { member: MemberId },
     #[error(
         "cannot contact member {member} at its peer URL to verify this connection: {reason}. If its \
-         address has changed, update it through a healthy member: 'member update {member} \
-         --peer-urls=URL'"
+         address has changed, it is admitted once the cluster has recorded the move"
     )]
     Unverified { member: MemberId, reason: String },
+    #[error("member {member} has moved to another address or restarted since this connection was verified")]
+    Superseded { member: MemberId },
 }
 
 /// Validates the handshake of a peer that connected to this member.

@@ -3,6 +3,8 @@
 //! The log loop uses `MembershipState`. The submodules each handle one part of it, or are used at the peer
 //! port ([`handshake`], [`PeerRegistry`]).
 
+mod addresses;
+mod directory_keys;
 pub mod feature_versions;
 pub mod handshake;
 pub(crate) mod initial_members;
@@ -25,6 +27,8 @@ use quorate_ids::{Incarnation, MemberId, MemberIdentity, Monotonic};
 use crate::joining::MemberListReport;
 use crate::membership::{Member, MemberList};
 
+pub use addresses::{PeerAddresses, shares_address};
+pub use directory_keys::{DirectoryKey, DirectoryKeys};
 pub use initial_members::LOST_DATA_DIR_MESSAGE;
 use initial_members::is_wiped;
 use joins::JoinTracker;

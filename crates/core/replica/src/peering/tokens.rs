@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use quorate_ids::MemberId;
 
 use crate::membership::MemberList;
+use crate::mutants::planted;
 
 /// A random secret that authenticates one member to one other member.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,6 +53,13 @@ impl PeerTokens {
 
     pub fn mark_verified(&mut self, member: MemberId, token: PeerToken) {
         self.verified.insert(member, token);
+    }
+
+    /// Drops the verified token of a member whose address has changed, which ends its connections.
+    pub fn forget_moved(&mut self, member: MemberId) {
+        if !planted!(KeepOldAddressConnected) {
+            self.verified.remove(&member);
+        }
     }
 
     /// Drops the tokens of removed members.

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_consensus::Membership;
 use quorate_ids::{Incarnation, LogIndex, MemberId};
+use quorate_replica::membership::MoveKind;
 use quorate_replica::{MemberList, MembershipRequest};
 
 use super::{CheckResult, ensure};
@@ -170,8 +171,26 @@ impl MembersOracle {
                 None => false,
             },
             MembershipRequest::SkipEntry { .. } => true,
-            MembershipRequest::Update { .. } => unreachable!("the simulator never updates peer URLs"),
+            MembershipRequest::Update { id, peer_urls } => {
+                self.execute_move(*id, peer_urls, MoveKind::Confirmed)
+            }
+            MembershipRequest::Move { id, peer_urls, kind } => self.execute_move(*id, peer_urls, *kind),
         }
+    }
+
+    fn execute_move(&mut self, id: MemberId, urls: &[String], kind: MoveKind) -> bool {
+        let voters = self.voters().len();
+        let Some(entry) = self.members.get_mut(&id).filter(|entry| entry.urls != urls) else { return false };
+        match kind {
+            MoveKind::Voter if !entry.is_learner && voters > 1 => {
+                (entry.is_learner, entry.wants_vote) = (true, true)
+            }
+            MoveKind::Learner if entry.is_learner => {}
+            MoveKind::Confirmed => {}
+            MoveKind::Voter | MoveKind::Learner => return false,
+        }
+        entry.urls = urls.to_vec();
+        true
     }
 
     /// Checks the member list and Raft membership that node `node` reports after applying the log up to

@@ -18,6 +18,7 @@ mod joins;
 mod large_work;
 mod leases;
 mod members;
+mod moves;
 mod panics;
 mod queues;
 mod reads;
@@ -144,6 +145,7 @@ pub const ALL: &[&[Scenario]] = &[
     stalls::ALL,
     members::ALL,
     joins::ALL,
+    moves::ALL,
     force_new_cluster::ALL,
     panics::ALL,
 ];

@@ -1,6 +1,7 @@
 //! Scenarios in which a linearizable read could return stale data.
 
-use super::{Scenario, has_value};
+use super::{Scenario, has_value, put_many};
+use crate::disk::CrashKind;
 use crate::oracle::{CheckResult, ensure};
 use crate::world::script::{RequestOutcome, Script};
 
@@ -8,6 +9,9 @@ pub const ALL: &[Scenario] = &[
     Scenario::new("a-paused-leader-answers-with-old-data", paused_leader).detects(&["skip-read-round"]),
     Scenario::new("read-misses-acknowledged-writes", read_on_lagging_follower)
         .detects(&["read-before-apply"]),
+    Scenario::new("status-goes-back-after-a-restart", status_after_restart)
+        .tune(|_, settings| settings.checkpoint_entries = 100_000)
+        .detects(&["report-status-during-replay"]),
 ];
 
 /// A leader is paused, or its whole host is suspended, while another member is elected and commits a write.
@@ -69,5 +73,28 @@ fn read_on_lagging_follower(s: &mut Script) -> CheckResult {
         let is_current = matches!(&outcome, RequestOutcome::Read(reply) if has_value(reply, &value));
         ensure!(is_current, "a lagging follower returned {outcome:?} after {value} was put");
     }
+    Ok(())
+}
+
+/// A member is asked for its status throughout the replay of its log.
+fn status_after_restart(s: &mut Script) -> CheckResult {
+    let member = s.wait_for_leader()?;
+    put_many(s, member, 30, 10)?;
+    s.read(member, "k")?;
+    s.crash(member, CrashKind::Process);
+    s.start(member)?;
+    s.stall_applying(member);
+    s.wait_until("the member has started", |s| s.is_open(member))?;
+    s.advance(s.election_timeout_nanos() / 2)?;
+    s.request_status(member)?;
+    s.resume_applying(member);
+    s.wait_until("the member has replayed its log", |s| {
+        s.status(member).is_some_and(|status| status.replayed)
+    })?;
+    s.request_status(member)?;
+    ensure!(
+        s.counter("oracle: status compared across a restart") > 0,
+        "the member never reported its status"
+    );
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::world::script::Script;
 pub const ALL: &[Scenario] = &[
     Scenario::new("a-watch-loses-events-or-goes-back", watcher_switches_members)
         .tune(|_, settings| settings.feed_bytes_max = 64 << 10)
-        .detects(&["drop-watch-event"]),
+        .detects(&["drop-watch-event", "progress-before-start"]),
     Scenario::new("watch-misses-events-covered-by-a-snapshot", across_a_snapshot)
         .tune(|_, settings| {
             (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0);

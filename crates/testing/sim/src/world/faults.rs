@@ -8,10 +8,10 @@ use quorate_models::ChangeFeeds;
 use quorate_replica::ReplicaStatus;
 use quorate_replica::opening::{OpenConfig, OpenError, open};
 use quorate_replica::peering::feature_versions::UNSUPPORTED_KIND_MESSAGE;
-use quorate_replica::peering::{LOST_DATA_DIR_MESSAGE, PeerRegistry};
+use quorate_replica::peering::{LOST_DATA_DIR_MESSAGE, PeerAddresses, PeerRegistry};
 use quorate_replica::pipeline::{CheckpointThresholds, LogLoopConfig, Stage, StageInput};
 
-use super::bootstrap::StartDecision;
+use super::bootstrap::{StartDecision, url};
 use super::clients::ClientResponse;
 use super::member::SimMember;
 use super::{MILLI, SECOND, World, WorldEvent, memory};
@@ -131,7 +131,7 @@ impl World {
         drop(memory_scope);
         let ready_at = node.disk.busy_until();
         match opened {
-            Ok(stages) => {
+            Ok(mut stages) => {
                 if node.requests_readmission(&stages.members) || knows_it_was_removed {
                     drop(stages);
                     return self.rejoin(member);
@@ -148,7 +148,9 @@ impl World {
                 );
                 let epoch = node.epoch;
                 let applied = stages.apply.applied_index();
+                stages.log_loop.set_advertised_urls(vec![url(member)]);
                 let mut running = SimMember {
+                    addresses: PeerAddresses::new(&stages.committed_members),
                     visible: stages.apply.visible(),
                     stages,
                     feeds,

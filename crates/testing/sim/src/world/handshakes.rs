@@ -11,7 +11,6 @@ use bytes::Bytes;
 use quorate_ids::{Incarnation, MemberId};
 use quorate_replica::frame::{Hello, PROTOCOL_VERSION, Priority};
 use quorate_replica::joining::{JoinRequest, JoinResponse, MemberListReport, MembershipOffer};
-use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::{self, HandshakeRejection};
 use quorate_replica::pipeline::{LogInput, StageInput};
 use quorate_replica::{Member, MemberIdentity, MemberList};
@@ -37,6 +36,7 @@ impl World {
         let now = self.events.now();
         let id = sent.from_id;
         let incarnation = self.nodes[from].identity.incarnation;
+        let is_superseded = self.is_superseded(from, to)?;
         let Some(running) = &mut self.nodes[to].running else { return Ok(false) };
         if let Some(connection) =
             running.connections.get(&from).copied().filter(|connection| connection.epoch == sent.from_epoch)
@@ -46,7 +46,8 @@ impl World {
                 self.events.schedule_at(connection.open_at, retry);
                 return Ok(false);
             }
-            let is_rejected = running.members.was_removed(id)
+            let is_rejected = is_superseded
+                || running.members.was_removed(id)
                 || handshake::check_incarnation(
                     &running.members,
                     &running.provisional_peers,
@@ -136,12 +137,12 @@ impl World {
     /// back.
     fn verify_dialer(&mut self, from: usize, to: usize) -> bool {
         let (now, listener) = (self.events.now(), self.id_of(to));
-        let (dialer, epoch) = (self.id_of(from), self.nodes[from].epoch);
+        let (dialer, token) = (self.id_of(from), self.token_of(from, listener));
+        // The callback reaches the process at the address that the listener knows.
+        let is_at_known_address = self.moves.is_none() || self.route(to, dialer) == Some(from);
         let caller = self.nodes[from].running.as_mut().expect("the member is running");
-        let token = caller
-            .peer_tokens
-            .issued_for(listener, || PeerToken(u128::from(epoch) << 64 | u128::from(listener.0)));
-        let is_own = caller.peer_tokens.is_own(listener, token);
+        let token = caller.peer_tokens.issued_for(listener, || token);
+        let is_own = is_at_known_address && caller.peer_tokens.is_own(listener, token);
         let cut = self.network.is_cut(now, to, from);
         let peer_tokens = &mut self.nodes[to].running.as_mut().expect("the member is running").peer_tokens;
         if !peer_tokens.is_verified(dialer, token) && is_own && !cut {
@@ -182,6 +183,7 @@ impl World {
             HandshakeRejection::Version { .. }
             | HandshakeRejection::Cluster { .. }
             | HandshakeRejection::Impostor { .. }
+            | HandshakeRejection::Superseded { .. }
             | HandshakeRejection::Unverified { .. } => {
                 return Err(Violation(format!(
                     "all members belong to one cluster, but m{member} reports: {rejection}"
@@ -315,7 +317,7 @@ impl World {
 
     /// Sends the member list to a peer that rejects this member's connections.
     pub(super) fn push_member_list(&mut self, from: usize, offer: MembershipOffer) {
-        let Some(&to) = self.node_by_member_id.get(&offer.member) else { return };
+        let Some(to) = self.route(from, offer.member) else { return };
         self.count("member list pushed to a peer");
         let now = self.events.now();
         let outcome = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
@@ -333,7 +335,7 @@ impl World {
         let now = self.events.now();
         let from_epoch = self.nodes[from].epoch;
         for target in members {
-            let Some(&to) = self.node_by_member_id.get(&target.id) else { continue };
+            let Some(to) = self.route(from, target.id) else { continue };
             self.count("request: member list");
             let outcome = self.network.send(now, from, to, Priority::Bulk as u8, false, REQUEST_BYTES);
             if let FrameOutcome::Arrives { at, .. } = outcome {

@@ -12,7 +12,7 @@ use crate::oracle::CheckResult;
 impl World {
     pub(super) fn send(&mut self, from: usize, to_id: MemberId, priority: Priority, bytes: Bytes) {
         let now = self.events.now();
-        let Some(&to) = self.node_by_member_id.get(&to_id) else { return };
+        let Some(to) = self.route(from, to_id) else { return };
         // A member connects only to the members in its list and to its provisional peers.
         let is_known_peer = self.nodes[from].running.as_ref().is_some_and(|running| {
             running.members.get(to_id).is_some() || running.provisional_peers.contains_key(&to_id)
@@ -101,7 +101,7 @@ impl World {
         if self.nodes[to].serving(self.events.now()).is_none() || (sent.strict && !(current && unbroken)) {
             return Ok(());
         }
-        debug_assert_eq!(self.node_by_member_id.get(&sent.to_id), Some(&to));
+        debug_assert!(self.moves.is_some() || self.node_by_member_id.get(&sent.to_id) == Some(&to));
         if self.operator.is_some() && !self.is_connected(from, to, sent, &bytes)? {
             return Ok(());
         }

@@ -14,7 +14,7 @@ use quorate_models::ChangeFeeds;
 use quorate_replica::command_kinds::CommandKinds;
 use quorate_replica::joining::{JoinAttempt, MembershipOffer};
 use quorate_replica::opening::ReplicaStages;
-use quorate_replica::peering::{PeerRegistry, PeerTokens};
+use quorate_replica::peering::{PeerAddresses, PeerRegistry, PeerTokens};
 use quorate_replica::pipeline::{CurrentTime, Stage, StageInput};
 use quorate_replica::{Member, MemberIdentity, MemberList, ReplicaStatus, VisibleState};
 
@@ -75,6 +75,7 @@ pub struct SimMember {
     /// For each node that runs an older binary, the time at which this member first heard from it.
     pub older_peers_since: BTreeMap<usize, u64>,
     pub peer_tokens: PeerTokens,
+    pub addresses: PeerAddresses,
     /// The time at which the log loop last submitted a write.
     pub last_write_at: u64,
 }

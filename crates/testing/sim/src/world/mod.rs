@@ -24,6 +24,7 @@ mod locks;
 mod member;
 mod memory;
 mod monotonic_reads;
+mod moves;
 mod operator;
 mod planted_faults;
 pub mod script;
@@ -221,6 +222,8 @@ pub struct World {
     operator: Option<operator::Operator>,
     /// The joining nodes, in worlds where members join by request.
     joiners: Option<joiners::Joiners>,
+    /// Set once members may move, so that several nodes may run the same member.
+    moves: Option<moves::Moves>,
     /// The oracles of all clusters other than the original one.
     other_oracles: BTreeMap<ClusterId, Oracle>,
     /// The progress of filling the disks, in worlds with full disks.
@@ -419,6 +422,7 @@ impl World {
             operator: (matches!(kind, WorldKind::Members | WorldKind::Joins))
                 .then(|| operator::Operator::new(rng.fork(3), &plan)),
             joiners: (kind == WorldKind::Joins).then(|| joiners::Joiners::generate(options.seed, plan.wipes)),
+            moves: None,
             other_oracles: BTreeMap::new(),
             disk_fill: has_small_disks.then(full_disk::FullDiskState::new),
             // The lock keys would have to be deleted too in order to free space.
@@ -523,6 +527,9 @@ impl World {
                 if self.nodes[member].epoch == epoch {
                     if let StageInput::Log(LogInput::Unreachable { to }) = &input {
                         self.on_connection_lost(member, *to);
+                    }
+                    if let StageInput::Log(LogInput::MembersReported { members, .. }) = &input {
+                        self.learn_addresses(member, members);
                     }
                     self.enqueue_input(member, input)?;
                 }

@@ -57,6 +57,27 @@ impl World {
         replayed
     }
 
+    /// Requests the status of a restarted member, and checks that its revision is not below one that the member
+    /// served before the restart.
+    pub(super) fn check_status_report(&mut self, member: usize) -> CheckResult {
+        let (node, before) = (&self.nodes[member], self.nodes[member].read_watermark);
+        let Some(running) = node.serving(self.events.now()) else { return Ok(()) };
+        let is_same_member =
+            (before.member, before.incarnation) == (node.identity.member, node.identity.incarnation);
+        let is_exempt = running.may_serve_older_data || running.status.paused.is_some() || node.is_corrupted;
+        if !is_same_member || before.epoch == node.epoch || is_exempt || !running.status.may_be_reported() {
+            return Ok(());
+        }
+        let revision = quorate_models::keys::current_revision(&running.stages.store.read());
+        ensure!(
+            revision >= before.revision,
+            "the status of member {member} has revision {revision}, but it served {} before its restart",
+            before.revision
+        );
+        self.count("oracle: status compared across a restart");
+        Ok(())
+    }
+
     /// Records that a member served this key revision or this tree index, and checks that it did not regress.
     pub(super) fn check_monotonic_read(
         &mut self,

@@ -285,6 +285,7 @@ impl World {
                 if let Some(running) = &mut self.nodes[member].running {
                     running.members = list;
                 }
+                self.update_routes(member);
             }
             Effect::MembersDurable(list) => self.on_members_durable(member, at, list),
             Effect::RequestMembers(members) => self.request_member_lists(member, &members),
@@ -366,6 +367,7 @@ impl World {
             let cluster = self.nodes[member].oracle_cluster();
             let first = *self.leaders.entry((cluster, status.term.0)).or_insert(id);
             ensure!(first == id, "members {first} and {id} are both leader in term {}", status.term);
+            self.check_single_leader_node(member, status.term)?;
             self.check_statistics(member)?;
         }
         let log_end = self.nodes[member].log_end;

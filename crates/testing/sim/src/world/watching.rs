@@ -2,6 +2,7 @@
 //! members.
 
 use quorate_ids::Revision;
+use quorate_models::keys::watch::{WatchSet, Watcher};
 use quorate_models::keys::{self, HistoryResume, KeyEvent, KeysError};
 use quorate_store::Store;
 
@@ -21,6 +22,7 @@ impl World {
         }
         let wait = self.clients[client].rng.exponential(25 * MILLI);
         self.events.schedule_after(wait, WorldEvent::Watch { client });
+        self.check_status_report(self.clients[client].watch_member)?;
         self.poll_watch(client)?;
         self.watch_tree(client)
     }
@@ -83,7 +85,7 @@ impl World {
                 .and_then(|batch| batch.map(|(events, through)| load(events, through)).transpose()),
         };
         match batch {
-            Ok(None) => Ok(()),
+            Ok(None) => self.notify_progress(client, member),
             Ok(Some((events, through))) => {
                 watched.check_events(&mut self.oracle, &events, through)?;
                 self.clients[client].watched = watched;
@@ -108,6 +110,24 @@ impl World {
                 Err(Violation(format!("member {member} rejected a watch from {}: {error}", watched.next)))
             }
         }
+    }
+
+    /// Sends an idle watcher the progress notification that `member` would send. A client resumes after the
+    /// revision in it.
+    fn notify_progress(&mut self, client: usize, member: usize) -> CheckResult {
+        let Some(running) = &self.nodes[member].running else { return Ok(()) };
+        let mut watched = self.clients[client].watched.clone();
+        let mut set = WatchSet::new(running.feeds.keys.next_revision());
+        let (key, end, next_revision) = (watched.key.clone(), watched.end.clone(), watched.next);
+        let id =
+            set.add(Watcher { key, end, no_put: false, no_delete: false, prev_kv: false, next_revision });
+        let Some(revision) = set.progress_of(id) else { return Ok(()) };
+        ensure!(
+            revision.next() >= watched.next,
+            "member {member} notified a watch from {} of revision {revision}, so it would resume too early",
+            watched.next
+        );
+        watched.check_events(&mut self.oracle, &[], revision)
     }
 }
 

@@ -204,13 +204,12 @@ fn machine_keeps_its_data_unless_started_with_force() {
     machine.start_and_wait(&["-f"]);
     let (status, body) = machine.get("/v2/keys/foo");
     assert_eq!(status, 404, "{body}");
+    assert_eq!(machine.put("foo", "new").0, 201);
     machine.stop();
-    let mut other = Etcd2Machine::new(&dir, "m2");
-    other.data_dir.clone_from(&machine.data_dir);
-    assert_eq!(other.start(&[]).wait(WAIT_MAX).expect("the process exits").code(), Some(1));
-    let logged = other.process().output();
-    assert!(logged.contains("the data directory belongs to member"), "{logged}");
-    assert!(logged.contains("restore it again with --initial-advertise-peer-urls http://"), "{logged}");
+    let mut renamed = Etcd2Machine::new(&dir, "m2");
+    renamed.data_dir.clone_from(&machine.data_dir);
+    renamed.start_and_wait(&[]);
+    assert!(renamed.has_value("foo", "new"), "a sole machine may change its name and addresses");
 }
 
 #[test]

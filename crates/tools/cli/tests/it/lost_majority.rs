@@ -143,10 +143,8 @@ fn force_new_cluster_requires_data() {
     assert_exits_with(&mut cluster.members[0], "this data directory has none");
 }
 
-/// When a member cannot make progress, its log names the command that fixes the problem, and that command
-/// works.
 #[test]
-fn moved_or_removed_member_logs_the_remedy() {
+fn moved_member_continues_and_removed_member_logs_the_remedy() {
     let (_guard, dir) = scratch();
     let mut cluster = Cluster::start(binary(), &dir, 3).expect("the members start");
     let [first, _, last] = &mut cluster.members[..] else { panic!("the cluster has three members") };
@@ -155,20 +153,29 @@ fn moved_or_removed_member_logs_the_remedy() {
     let others = format!("m3={moved},m1={}", first.peer_url());
     let flags =
         ["--listen-peer-urls", &moved, "--initial-advertise-peer-urls", &moved, "--initial-cluster", &others];
-    let process = last.start_with(&flags).expect("the process starts");
-    process.wait_for_output("'member update ").expect("the message is logged");
-    let logged = process.output();
-    let id = logged
-        .split("'member update ")
-        .nth(1)
-        .and_then(|rest| rest.split(' ').next())
-        .expect("an ID is present");
-    ctl(&first.client, &["member", "update", id, "--peer-urls", &moved]);
+    last.start_with(&flags).expect("the process starts");
     last.wait_healthy().expect("the server starts serving");
+    let members = ctl(&first.client, &["member", "list"]);
+    let id = members.lines().find(|line| line.contains(&moved)).and_then(|line| line.split(',').next());
+    let id = id.expect("the member is listed at its new address");
     ctl(&first.client, &["member", "remove", id]);
     let process = last.process();
     process.wait(WAIT_MAX).expect("the process exits");
     assert!(process.output().contains("--initial-cluster-state=existing"), "{}", process.output());
     last.kill();
     cluster.terminate().expect("the others stop");
+}
+
+#[test]
+fn lost_quorum_is_logged_as_a_warning_without_any_request() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 2).expect("the members start");
+    let [first, second] = &mut cluster.members[..] else { panic!("the cluster has two members") };
+    second.kill();
+    first.process().wait_for_output("no quorum").expect("the loss is logged");
+    let output = first.process().output();
+    let is_warning = |line: &str| line.contains("no quorum") && line.to_lowercase().contains("warn");
+    assert!(output.lines().any(is_warning), "{output}");
+    second.start().expect("the process starts");
+    first.process().wait_for_output("the quorum is restored").expect("the recovery is logged");
 }

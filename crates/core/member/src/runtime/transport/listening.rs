@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_ids::MemberId;
 use quorate_replica::frame::{Frame, Hello, PROTOCOL_VERSION};
+use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::{self, HandshakeRejection};
 use quorate_replica::pipeline::LogInput;
 use quorate_tls::{AddressError, MaybeTlsStream, TlsAcceptor};
@@ -128,10 +128,11 @@ struct AuthenticatedConnection {
     /// The bytes that were read beyond the hello.
     buffer: BytesMut,
     hello: Hello,
+    token: PeerToken,
 }
 
 async fn serve_connection(
-    state: &TransportState,
+    state: &Arc<TransportState>,
     stream: Socket,
     from: RemoteAddress,
     tls: Option<&TlsAcceptor>,
@@ -142,7 +143,7 @@ async fn serve_connection(
         authenticated = authenticate(state, stream, from, tls) => authenticated?,
         () = pending_slot.evicted() => return Err(LinkError::Evicted),
     };
-    let Some(AuthenticatedConnection { mut stream, mut buffer, hello }) = authenticated else {
+    let Some(AuthenticatedConnection { mut stream, mut buffer, hello, token }) = authenticated else {
         return Ok(());
     };
     drop(pending_slot);
@@ -159,7 +160,7 @@ async fn serve_connection(
             }
         })?;
         received.count(frame.len());
-        check_still_admitted(state, &hello)?;
+        check_still_admitted(state, &hello, token)?;
         let mut input = LogInput::Frame { from, frame };
         while let Err(rejected_input) = state.log.submit(input) {
             input = rejected_input;
@@ -171,7 +172,7 @@ async fn serve_connection(
 /// Handles a connection from its first byte until the member is authenticated. Returns `None` if the
 /// connection carried a one-off request, which has been served.
 async fn authenticate(
-    state: &TransportState,
+    state: &Arc<TransportState>,
     stream: Socket,
     from: RemoteAddress,
     tls: Option<&TlsAcceptor>,
@@ -200,28 +201,30 @@ async fn authenticate(
     if hello.cluster.0 == 0 && hello.version == PROTOCOL_VERSION {
         return requests::send_member_list(state, stream).await.map(|()| None);
     }
-    if let Err(error) = admit(state, &hello, &mut stream, &mut buffer).await {
-        let reason = match &error {
+    let admitted = admit(state, &hello, &mut stream, &mut buffer).await;
+    if let Err(error) = &admitted {
+        let reason = match error {
             LinkError::Rejected(reason) => reason.clone(),
             LinkError::Handshake(rejection) => rejection.to_string(),
             other => other.to_string(),
         };
         let _ = with_handshake_timeout(write(&mut stream, &Frame::Rejected { reason }.encode())).await;
-        return Err(error);
     }
+    let token = admitted?;
     let response = Hello::new(state.identity, hello.priority, hello.member);
     with_handshake_timeout(write(&mut stream, &Frame::Hello(response).encode())).await?;
-    Ok(Some(AuthenticatedConnection { stream, buffer, hello }))
+    Ok(Some(AuthenticatedConnection { stream, buffer, hello, token }))
 }
 
 /// Verifies that the caller is the member that it claims to be. Either its token is already known, or the
 /// process at that member's address confirms the token.
 async fn verify_identity(
     state: &TransportState,
-    member: MemberId,
+    hello: &Hello,
     stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
-) -> Result<(), LinkError> {
+) -> Result<PeerToken, LinkError> {
+    let member = hello.member;
     let Frame::Token(token) = Frame::decode(with_handshake_timeout(read_first_frame(stream, buffer)).await?)?
     else {
         return Err(LinkError::Rejected(
@@ -229,11 +232,23 @@ async fn verify_identity(
         ));
     };
     if locked(&state.peer_tokens).is_verified(member, token) {
-        return Ok(());
+        return Ok(token);
     }
-    requests::confirm_token(state, member, token).await?;
-    locked(&state.peer_tokens).mark_verified(member, token);
-    Ok(())
+    let current_urls = || state.route_to(member).map(|peer| peer.peer_urls).unwrap_or_default();
+    let urls = current_urls();
+    let key = requests::call_back(state, member, &urls, token).await?;
+    let mut tokens = locked(&state.peer_tokens);
+    // A move after this check forgets the token again, because it needs the same lock to do that.
+    if current_urls() != urls {
+        return Err(HandshakeRejection::Superseded { member }.into());
+    }
+    tokens.mark_verified(member, token);
+    drop(tokens);
+    // The key of a process that has lost the member's directory must not replace that of the directory.
+    if state.registry.known(member).is_none_or(|known| known == hello.incarnation) {
+        locked(&state.directory_keys).record(member, key);
+    }
+    Ok(token)
 }
 
 async fn admit(
@@ -241,7 +256,7 @@ async fn admit(
     hello: &Hello,
     stream: &mut MaybeTlsStream<Socket>,
     buffer: &mut BytesMut,
-) -> Result<(), LinkError> {
+) -> Result<PeerToken, LinkError> {
     let (member, incarnation) = (hello.member, hello.incarnation);
     let validation = handshake::validate_incoming(
         state.identity,
@@ -251,12 +266,12 @@ async fn admit(
     );
     match validation {
         Ok(()) => {
-            verify_identity(state, member, stream, buffer).await?;
-            record_incarnation(state, hello)
+            let token = verify_identity(state, hello, stream, buffer).await?;
+            record_incarnation(state, hello).map(|()| token)
         }
         Err(rejection @ HandshakeRejection::Wiped { .. }) => {
             // Only report a wiped member if its identity has been verified.
-            let is_verified = verify_identity(state, member, stream, buffer).await.is_ok();
+            let is_verified = verify_identity(state, hello, stream, buffer).await.is_ok();
             Err(if is_verified { report_rejection(state, rejection) } else { rejection.into() })
         }
         Err(rejection) => {
@@ -304,11 +319,19 @@ pub(super) fn record_incarnation(state: &TransportState, hello: &Hello) -> Resul
     Ok(())
 }
 
-/// Fails if an admitted peer has since been removed or has turned out to be a different incarnation.
-fn check_still_admitted(state: &TransportState, hello: &Hello) -> Result<(), HandshakeRejection> {
+/// Fails if an admitted peer has since been removed or moved, or has turned out to be a different incarnation.
+fn check_still_admitted(
+    state: &TransportState,
+    hello: &Hello,
+    token: PeerToken,
+) -> Result<(), HandshakeRejection> {
+    let is_verified = locked(&state.peer_tokens).is_verified(hello.member, token);
     let members = locked(&state.members);
     if members.was_removed(hello.member) {
         return Err(HandshakeRejection::Removed { member: hello.member });
+    }
+    if !is_verified {
+        return Err(HandshakeRejection::Superseded { member: hello.member });
     }
     handshake::check_incarnation(&members, &locked(&state.provisional_peers), hello.member, hello.incarnation)
 }
@@ -420,6 +443,7 @@ pub fn bind(plain: &[ListenAddress], tls: &PeerTls) -> std::io::Result<Vec<PeerL
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_ids::MemberId;
     use quorate_replica::frame::Priority;
 
     #[test]

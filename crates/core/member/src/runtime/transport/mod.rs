@@ -17,31 +17,38 @@
 mod dialling;
 mod link;
 mod listening;
+mod locating;
+mod moves;
 mod outgoing;
 mod requests;
 mod unauthenticated;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_disk::Disk;
 use quorate_ids::MemberId;
 use quorate_replica::MemberIdentity;
 use quorate_replica::frame::Priority;
 use quorate_replica::joining::{JoinRequest, JoinResponse, MembershipOffer};
 use quorate_replica::membership::{Member, MemberList};
 use quorate_replica::opening::ReplicaStages;
-use quorate_replica::peering::{PeerRegistry, PeerTokens};
+use quorate_replica::peering::{
+    DirectoryKey, DirectoryKeys, PeerAddresses, PeerRegistry, PeerTokens, shares_address,
+};
 use quorate_replica::pipeline::LogInput;
 use quorate_tls::TlsConnector;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 
 use self::dialling::{keep_connected, keep_probing};
+use self::locating::{Locator, LocatorSettings};
 use self::outgoing::{FrameSender, outgoing};
 use self::unauthenticated::UnauthenticatedSlots;
+use super::StopReason;
 use super::inline::{LogQueue, enable_inline_stages};
 use super::logging::with_current_subscriber;
 use super::peer_http::PeerHttp;
@@ -70,7 +77,15 @@ struct PeerQueues {
 /// The state that the transport shares with its connection tasks.
 struct TransportState {
     identity: MemberIdentity,
+    /// Distinguishes this process from others that run on a copy of its data directory.
+    process: u64,
+    advertised_urls: Vec<String>,
+    has_had_leader: AtomicBool,
+    locator: LocatorSettings,
+    runtime: runtime::Handle,
     registry: PeerRegistry,
+    directory_keys: Mutex<DirectoryKeys>,
+    addresses: Mutex<PeerAddresses>,
     /// The connector for peers that use TLS.
     tls: Option<Arc<TlsConnector>>,
     /// The handler for HTTP/1 connections. Without it, they are rejected.
@@ -93,6 +108,21 @@ struct TransportState {
 }
 
 impl TransportState {
+    /// Returns all members and provisional peers, each with the URLs at which it is reached now.
+    fn routes(&self) -> BTreeMap<MemberId, Member> {
+        let mut peers = locked(&self.provisional_peers).clone();
+        peers.extend(locked(&self.members).iter().map(|member| (member.id, member.clone())));
+        let addresses = locked(&self.addresses);
+        for peer in peers.values_mut() {
+            peer.peer_urls = addresses.urls_of(peer).to_vec();
+        }
+        peers
+    }
+
+    fn route_to(&self, member: MemberId) -> Option<Member> {
+        self.routes().remove(&member)
+    }
+
     /// Records that a peer has connected, which ends the backoff of the tasks that are waiting to redial it.
     fn on_peer_connected(&self, peer: MemberId) {
         if let Some(queue) = locked(&self.queues).get(&peer) {
@@ -117,13 +147,23 @@ impl Transport {
         config: &Config,
         stages: &ReplicaStages,
         registry: PeerRegistry,
+        disk: Arc<dyn Disk>,
         listeners: Vec<PeerListener>,
         log: Arc<LogQueue>,
         metrics: Arc<Metrics>,
     ) -> std::io::Result<Self> {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        let handle = runtime.handle().clone();
         let state = Arc::new(TransportState {
             identity: stages.identity,
+            process: quorate_tls::random() as u64,
+            advertised_urls: config.advertise_peer_urls.clone(),
+            has_had_leader: AtomicBool::new(false),
+            locator: LocatorSettings::new(config, stages),
+            runtime: handle.clone(),
             registry,
+            directory_keys: Mutex::new(DirectoryKeys::open(disk, DirectoryKey(quorate_tls::random()))?),
+            addresses: Mutex::new(PeerAddresses::new(&stages.committed_members)),
             tls: config.peer_tls.connector.clone(),
             http: config.peer_http.clone(),
             log,
@@ -138,8 +178,6 @@ impl Transport {
             pending_requests: Mutex::new(HashMap::new()),
             next_request_id: AtomicU64::new(1),
         });
-        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-        let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let serving = state.clone();
         let run = with_current_subscriber(move || {
@@ -161,10 +199,12 @@ impl Transport {
         self.state.peer_tokens.clone()
     }
 
-    /// Starts serving join requests through `handle`.
-    pub fn serve_join_requests(&self, handle: MemberHandle) {
+    /// Starts serving join requests through `handle`, and searching for peers that have moved. `stopped` is set
+    /// if the member has to restart in a new cluster.
+    pub fn attach(&self, handle: MemberHandle, stopped: watch::Sender<Option<StopReason>>) {
         // The handle is only ever set once.
-        let _ = self.state.handle.set(handle);
+        let _ = self.state.handle.set(handle.clone());
+        self.runtime.spawn(Locator { state: self.state.clone(), handle, stopped }.run());
     }
 
     /// Forwards the log loop's response to the connection that is waiting for it.
@@ -217,25 +257,15 @@ impl Transport {
             self.state.metrics.set_peer_known(local_id, peer.id, true);
         }
         locked(&self.state.peer_tokens).forget_removed(list);
-        self.dial_all();
+        locked(&self.state.addresses).forget_removed(list);
+        dial_all(&self.state);
     }
 
     /// Updates the provisional peers, which may connect before they are in the member list.
     pub fn set_provisional_peers(&self, provisional_peers: Vec<Member>) {
         *locked(&self.state.provisional_peers) =
             provisional_peers.into_iter().map(|peer| (peer.id, peer)).collect();
-        self.dial_all();
-    }
-
-    fn dial_all(&self) {
-        let mut peers = locked(&self.state.provisional_peers).clone();
-        peers.extend(locked(&self.state.members).iter().map(|member| (member.id, member.clone())));
-        peers.remove(&self.state.identity.member);
-        let mut queues = locked(&self.state.queues);
-        queues.retain(|id, queue| peers.get(id).is_some_and(|member| member.peer_urls == queue.urls));
-        for member in peers.values() {
-            queues.entry(member.id).or_insert_with(|| self.dial(member));
-        }
+        dial_all(&self.state);
     }
 
     /// Records in the peer registry what a committed member list says about members that have not connected
@@ -257,37 +287,6 @@ impl Transport {
         }
     }
 
-    fn dial(&self, member: &Member) -> PeerQueues {
-        let reachability = Arc::new(Reachability::new(member.clone()));
-        let (inbound_connections, inbound_watch) = watch::channel(0);
-        self.runtime.spawn(keep_probing(
-            self.state.clone(),
-            reachability.clone(),
-            member.clone(),
-            inbound_watch.clone(),
-        ));
-        let by_priority = Priority::ALL.into_iter().map(|priority| {
-            let (outgoing, frames) = outgoing();
-            let (state, reachability, inbound_connections) =
-                (self.state.clone(), reachability.clone(), inbound_watch.clone());
-            self.runtime.spawn(keep_connected(
-                state,
-                reachability,
-                member.clone(),
-                priority,
-                frames,
-                inbound_connections,
-            ));
-            (priority, outgoing)
-        });
-        PeerQueues {
-            urls: member.peer_urls.clone(),
-            by_priority: by_priority.collect(),
-            sent: self.state.metrics.frames_to(member.id),
-            inbound_connections,
-        }
-    }
-
     /// Sends or queues a frame. The frame is dropped if the queue is full or the peer is unknown.
     pub fn send(&self, to: MemberId, priority: Priority, frame: Bytes) {
         let queues = locked(&self.state.queues);
@@ -300,6 +299,63 @@ impl Transport {
             self.state.metrics.peer_send_failed(to);
             self.state.log.inbox.force_push(LogInput::Unreachable { to });
         }
+    }
+}
+
+/// Connects to new peers, and disconnects in both directions from those that were removed or have moved.
+fn dial_all(state: &Arc<TransportState>) {
+    // Taking this lock first keeps two callers from applying their routes out of order.
+    let mut queues = locked(&state.queues);
+    let mut peers = state.routes();
+    peers.remove(&state.identity.member);
+    queues.retain(|id, queue| {
+        let Some(peer) = peers.get(id) else { return false };
+        if !shares_address(&peer.peer_urls, &queue.urls) {
+            locked(&state.peer_tokens).forget_moved(*id);
+        }
+        peer.peer_urls == queue.urls
+    });
+    for member in peers.values() {
+        queues.entry(member.id).or_insert_with(|| dial(state, member));
+    }
+}
+
+/// Adopts the newer addresses in a peer's committed member list.
+fn learn_addresses(state: &Arc<TransportState>, reported: &MemberList) {
+    let local = locked(&state.members).clone();
+    let has_changed = locked(&state.addresses).learn_from(&local, reported);
+    if has_changed {
+        tracing::info!("a peer reports that members have moved; connecting to their new addresses");
+        dial_all(state);
+    }
+}
+
+fn dial(state: &Arc<TransportState>, member: &Member) -> PeerQueues {
+    let reachability = Arc::new(Reachability::new(member.clone()));
+    let (inbound_connections, inbound_watch) = watch::channel(0);
+    state.runtime.spawn(keep_probing(
+        state.clone(),
+        reachability.clone(),
+        member.clone(),
+        inbound_watch.clone(),
+    ));
+    let by_priority = Priority::ALL.into_iter().map(|priority| {
+        let (outgoing, frames) = outgoing();
+        state.runtime.spawn(keep_connected(
+            state.clone(),
+            reachability.clone(),
+            member.clone(),
+            priority,
+            frames,
+            inbound_watch.clone(),
+        ));
+        (priority, outgoing)
+    });
+    PeerQueues {
+        urls: member.peer_urls.clone(),
+        by_priority: by_priority.collect(),
+        sent: state.metrics.frames_to(member.id),
+        inbound_connections,
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Each connection carries one request and its response, and none of it is passed to Raft.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,16 +12,16 @@ use quorate_ids::{ClusterId, MemberId, MemberIdentity};
 use quorate_replica::frame::{Frame, Hello, Priority};
 use quorate_replica::joining::{JoinRequest, JoinResponse, JoiningMember};
 use quorate_replica::membership::{Member, MemberList};
-use quorate_replica::peering::PeerToken;
 use quorate_replica::peering::handshake::HandshakeRejection;
+use quorate_replica::peering::{DirectoryKey, PeerToken};
 use quorate_replica::pipeline::LogInput;
 use quorate_tls::{MaybeTlsStream, TlsConnector};
 use tokio::sync::oneshot;
 
-use super::TransportState;
 use super::link::{
     HANDSHAKE_TIMEOUT, LinkError, connect, explain_tls_error, read_frame, with_handshake_timeout, write,
 };
+use super::{TransportState, learn_addresses, moves};
 use crate::locks::locked;
 use crate::socket::Socket;
 
@@ -56,15 +57,18 @@ async fn exchange(url: &str, tls: Option<&TlsConnector>, frame: Frame) -> Result
 
 /// Serves a connection that starts with a request instead of a handshake.
 pub(super) async fn serve_request(
-    state: &TransportState,
+    state: &Arc<TransportState>,
     mut stream: MaybeTlsStream<Socket>,
     request: &Bytes,
 ) -> Result<(), LinkError> {
     let reply = match JoinRequest::decode(request) {
         Ok(JoinRequest::Admit(joining_member)) => admit(state, &joining_member).await,
         Ok(JoinRequest::VerifyToken { requester: by, token }) => {
-            JoinResponse::TokenVerified(locked(&state.peer_tokens).is_own(by, token))
+            let is_own = locked(&state.peer_tokens).is_own(by, token);
+            JoinResponse::TokenVerified(is_own.then(|| locked(&state.directory_keys).issued_for(by)))
         }
+        Ok(JoinRequest::Locate) => JoinResponse::Location(state.location_report()),
+        Ok(JoinRequest::Move(request)) => moves::serve_move(state, request).await,
         Ok(JoinRequest::Status { requester: by, token }) => member_status(state, by, token).await,
         Ok(request) => forward_to_log_loop(state, request).await?,
         Err(error) => {
@@ -76,21 +80,21 @@ pub(super) async fn serve_request(
     with_handshake_timeout(write(&mut stream, &Frame::JoinResponse(reply.encode()).encode())).await
 }
 
-/// Asks a member, at its addresses in the member list, whether `token` is the one that it presents to this
-/// member.
-pub(super) async fn confirm_token(
+/// Asks the process at `urls` whether `token` is the one that it presents to this member as `member`, and
+/// returns its directory key.
+pub(super) async fn call_back(
     state: &TransportState,
     member: MemberId,
+    urls: &[String],
     token: PeerToken,
-) -> Result<(), HandshakeRejection> {
-    let peer = locked(&state.members).get(member).cloned();
-    let peer = peer.or_else(|| locked(&state.provisional_peers).get(&member).cloned());
+) -> Result<DirectoryKey, HandshakeRejection> {
     let mut failure = "it has no peer URL".to_owned();
-    for url in peer.iter().flat_map(|member| &member.peer_urls) {
+    for url in urls {
         let request = JoinRequest::VerifyToken { requester: state.identity.member, token };
         match with_handshake_timeout(send_request(url, state.tls.as_deref(), &request)).await {
-            Ok(JoinResponse::TokenVerified(true)) => return Ok(()),
-            Ok(JoinResponse::TokenVerified(false)) => return Err(HandshakeRejection::Impostor { member }),
+            Ok(JoinResponse::TokenVerified(key)) => {
+                return key.ok_or(HandshakeRejection::Impostor { member });
+            }
             Ok(_) => failure = format!("{url}: unexpected response"),
             Err(error) => failure = format!("{url}: {error}"),
         }
@@ -134,13 +138,15 @@ async fn forward_to_log_loop(
 }
 
 /// Requests the persisted member list from a member of this cluster, and forwards it to the log loop.
-pub(super) async fn request_member_list(state: &TransportState, peer: Member) {
+pub(super) async fn request_member_list(state: &Arc<TransportState>, peer: Member) {
+    let peer = state.route_to(peer.id).unwrap_or(peer);
     for url in &peer.peer_urls {
         let round_trip = send_request(url, state.tls.as_deref(), &JoinRequest::Members);
         match tokio::time::timeout(HANDSHAKE_TIMEOUT, round_trip).await {
             Ok(Ok(JoinResponse::Members(response)))
                 if response.cluster == state.identity.cluster && response.reporter == peer.id =>
             {
+                learn_addresses(state, &response.members);
                 state.log.inbox.force_push(LogInput::MembersReported {
                     reporter: response.reporter,
                     members: response.members,

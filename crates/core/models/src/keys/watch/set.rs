@@ -164,11 +164,21 @@ impl WatchSet {
         self.watchers.get(&id).map(|state| &state.watcher)
     }
 
-    /// Returns whether a watcher has received everything below [`Self::next_revision`], so that a progress
-    /// notification may be sent.
+    /// Returns whether a watcher has received everything below [`Self::next_revision`].
     #[must_use]
     pub fn is_synced(&self, id: WatchId) -> bool {
         self.watchers.get(&id).is_some_and(|state| state.synced)
+    }
+
+    /// Returns the revision for a progress notification to a watcher, or `None` if it must not get one now.
+    ///
+    /// Clients resume after that revision. The watcher must therefore have everything up to it, and must not
+    /// start later than the one after it.
+    #[must_use]
+    pub fn progress_of(&self, id: WatchId) -> Option<Revision> {
+        let has_started = self.get(id)?.next_revision <= self.next_revision
+            || crate::mutants::planted!(ProgressBeforeStart);
+        (self.is_synced(id) && has_started).then(|| Revision(self.next_revision.0 - 1))
     }
 
     /// Accepts the feed's next revision, and returns which synced watchers get which events.

@@ -149,13 +149,14 @@ pub(super) fn log_role(role: Role, leader: Option<MemberId>, term: Term, members
 
 fn log_applied_change(request: &MembershipRequest, members: &MemberList) {
     use MembershipRequest::{
-        Add, Demote, Join, Promote, Publish, RecordIncarnation, Remove, SkipEntry, Update,
+        Add, Demote, Join, Move, Promote, Publish, RecordIncarnation, Remove, SkipEntry, Update,
     };
     let (message, id, urls) = match request {
         Add { id, peer_urls, is_learner: false, .. } => ("added a voter", id, Some(peer_urls)),
         Add { id, peer_urls, .. } | Join { id, peer_urls, .. } => ("added a learner", id, Some(peer_urls)),
         Remove { id } => ("removed a member", id, None),
         Update { id, peer_urls } => ("updated a member's peer URLs", id, Some(peer_urls)),
+        Move { id, peer_urls, .. } => ("a member moved to a new address", id, Some(peer_urls)),
         Promote { id } => ("promoted a learner to voter", id, None),
         Demote { id, .. } => ("demoted a voter to learner", id, None),
         Publish { id, client_urls, .. } => ("a member published its client URLs", id, Some(client_urls)),

@@ -18,9 +18,11 @@ mod events;
 mod handover;
 mod lifecycle;
 mod membership;
+mod moves;
 mod outbox;
 mod peers;
 mod proposer;
+mod quorum_loss;
 mod read_queue;
 mod recovery;
 mod replication;
@@ -49,6 +51,7 @@ use self::lifecycle::Lifecycle;
 use self::membership::{LearnerAction, MembershipManager};
 use self::outbox::Outbox;
 use self::proposer::Proposer;
+use self::quorum_loss::QuorumLossReporter;
 use self::read_queue::{PendingRead, ReadQueue};
 use self::recovery::Recovery;
 pub use self::skips::skipped_by;
@@ -65,7 +68,7 @@ use self::write_queue::{Expiry, WriteQueue};
 use crate::envelope::Envelope;
 use crate::event::MemberEvent;
 use crate::log_view::LogView;
-use crate::membership::{MemberList, MembershipRequest};
+use crate::membership::{MemberList, MembershipRequest, MoveKind};
 use crate::mutants::planted;
 use crate::peering::feature_versions::FeatureVersions;
 use crate::pipeline::clock::TimestampAllocator;
@@ -104,12 +107,15 @@ pub struct LogLoop {
     table_hashes: DivergenceDetector,
 
     // This member.
+    /// The peer URLs at which this process runs, which the member list may not have yet.
+    advertised_urls: Vec<String>,
     ticker: Ticker,
     startup: Startup,
     handover: LeadershipHandover,
     lifecycle: Lifecycle,
     recovery: Recovery,
     status: StatusPublisher,
+    quorum_loss: QuorumLossReporter,
 }
 
 impl LogLoop {
@@ -141,6 +147,8 @@ impl LogLoop {
             space: DiskSpaceTracker::new(&config),
             stalls: StallTracker::new(&config),
             table_hashes: DivergenceDetector::default(),
+            advertised_urls: Vec::new(),
+            quorum_loss: QuorumLossReporter::new(timeout_nanos),
             ticker: Ticker::new(&config, now.monotonic),
             startup: Startup::new(&config, membership.membership_state(), &consensus, now.monotonic),
             handover: LeadershipHandover::new(&config),
@@ -341,9 +349,10 @@ impl LogLoop {
         if ticks == 0 {
             return;
         }
+        let is_waiting = self.startup.is_waiting() || self.awaits_own_move();
         for _ in 0..ticks {
             // A follower with a stalled disk must not start an election.
-            if !self.startup.is_waiting() && (self.is_leader() || !self.wal.is_stalled(now.monotonic)) {
+            if !is_waiting && (self.is_leader() || !self.wal.is_stalled(now.monotonic)) {
                 self.consensus.tick();
             }
         }
@@ -355,6 +364,7 @@ impl LogLoop {
             self.snapshots.retry_stalled_offers(&mut self.consensus, now.monotonic);
         }
         self.maintain_membership(now);
+        self.quorum_loss.tick(self.has_leader(), self.membership.membership_state(), now.monotonic);
         self.versions.tick(self.membership.membership_state(), now.monotonic, &mut self.out);
         self.update_space(now);
     }
@@ -554,8 +564,11 @@ fn membership_change_of(request: &MembershipRequest) -> Option<MembershipChange>
         MembershipRequest::Add { id, is_learner: false, .. } => Some(MembershipChange::AddVoter(*id)),
         MembershipRequest::Remove { id } => Some(MembershipChange::Remove(*id)),
         MembershipRequest::Promote { id } => Some(MembershipChange::Promote(*id)),
-        MembershipRequest::Demote { id, .. } => Some(MembershipChange::Demote(*id)),
+        MembershipRequest::Demote { id, .. } | MembershipRequest::Move { id, kind: MoveKind::Voter, .. } => {
+            Some(MembershipChange::Demote(*id))
+        }
         MembershipRequest::Update { .. }
+        | MembershipRequest::Move { .. }
         | MembershipRequest::Publish { .. }
         | MembershipRequest::SkipEntry { .. }
         | MembershipRequest::RecordIncarnation { .. } => None,

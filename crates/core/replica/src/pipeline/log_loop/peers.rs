@@ -275,7 +275,11 @@ impl LogLoop {
             JoinRequest::Members => {
                 JoinResponse::Members(self.membership.membership_state().member_list_report())
             }
-            JoinRequest::Admit(_) | JoinRequest::VerifyToken { .. } | JoinRequest::Status { .. } => {
+            JoinRequest::Admit(_)
+            | JoinRequest::Locate
+            | JoinRequest::Move(_)
+            | JoinRequest::VerifyToken { .. }
+            | JoinRequest::Status { .. } => {
                 JoinResponse::RetryLater { reason: "the log loop does not handle this request".to_owned() }
             }
         };

@@ -5,6 +5,7 @@ use quorate_ids::{MemberId, Monotonic, RequestOrigin, Term};
 use quorate_models::{BudgetShare, ModelId};
 
 use super::backlog::ApplyBacklog;
+use super::moves::resolve_move;
 use super::outbox::Outbox;
 use super::recovery::Recovery;
 use super::snapshots::SnapshotTracker;
@@ -15,7 +16,7 @@ use super::{LogLoopConfig, envelope_of, events, membership_change_of};
 use crate::envelope::Envelope;
 use crate::frame::ForwardRejection;
 use crate::joining::JoinPolicy;
-use crate::membership::MembershipRequest;
+use crate::membership::{MembershipRequest, MoveKind};
 use crate::mutants::planted;
 use crate::peering::MembershipState;
 use crate::peering::joins::{has_caught_up, next_change_for};
@@ -148,6 +149,16 @@ impl Proposer<'_> {
         let could_vote = |id| is_alive(id) && !self.versions.is_older_than_log(id);
         match &request {
             MembershipRequest::Join { .. } => self.config.join_policy.allows(JoinPolicy::Named)?,
+            MembershipRequest::Move { id, kind: MoveKind::Voter | MoveKind::Learner, .. }
+                if *id == local_id
+                    || self.membership_state.joins.is_responsive(
+                        *id,
+                        now,
+                        self.config.election_timeout_nanos,
+                    ) =>
+            {
+                return Err(MembershipRejection::StillResponding);
+            }
             MembershipRequest::Demote { id, .. } if *id == local_id => {
                 return Err(MembershipRejection::IsLeader);
             }
@@ -173,7 +184,8 @@ impl Proposer<'_> {
             }
             _ => {}
         }
-        next_change_for(request, &self.membership_state.members, is_alive)
+        let members = &self.membership_state.members;
+        next_change_for(resolve_move(request, members), members, is_alive)
     }
 
     /// Runs the checks of a membership change that need the leader's view of the cluster.
@@ -192,7 +204,9 @@ impl Proposer<'_> {
                 }
                 if is_strict { quorums::check_add(&self.voters(now), *is_learner) } else { Ok(()) }
             }
-            MembershipRequest::Remove { id } | MembershipRequest::Demote { id, .. }
+            MembershipRequest::Remove { id }
+            | MembershipRequest::Demote { id, .. }
+            | MembershipRequest::Move { id, kind: MoveKind::Voter, .. }
                 if membership.is_voter(*id) =>
             {
                 if membership.voters.len() == 1 {

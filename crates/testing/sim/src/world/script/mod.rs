@@ -12,6 +12,7 @@ mod faults;
 mod force_new_cluster;
 mod joins;
 mod messages;
+mod moves;
 mod requests;
 
 use bytes::Bytes;
@@ -320,6 +321,11 @@ impl Script {
             self.advance(MILLI)?;
         }
         Ok(())
+    }
+
+    /// Requests a member's status, which must not be older than what it served before a restart.
+    pub fn request_status(&mut self, member: usize) -> CheckResult {
+        self.world.check_status_report(member)
     }
 
     // ---- Watches ----
