@@ -80,6 +80,24 @@ def readme(page):
     check_python_example("README.md")
     page.run("colonies.env")
     page.type("quorate colonies process pss | grep hello")
+    page.interrupt()
+    # These stand-ins run the commands for other machines on this one, where each has an address of its own.
+    sh(r"""printf '10.0.0.%s db%s\n' 1 1 2 2 3 3 >> /etc/hosts
+        printf '#!/bin/sh\ncp -rp "$2" .\n' > private/bin/scp
+        printf '#!/bin/sh\nQUORATE_BIND=10.0.0.${1#db} sh -c "$2"\n' > private/bin/ssh
+        chmod +x private/bin/scp private/bin/ssh""")
+    page.run("quorate init")
+    page.wait("QUORATE_CONTEXTS_FILE=quorate-cluster/contexts.toml quorate ctl put greeting hello")
+
+
+@case_for("docs/configuration.md")
+def configuration(page):
+    page.run("--apis etcd3,eventstore")
+    page.wait("curl http://127.0.0.1:2113/readyz; quorate ctl put a kept")
+    page.interrupt()
+    page.run("--print-config", expect="valid")
+    page.type("quorate start --config quorate.toml")
+    page.wait("quorate ctl get a | grep kept")
 
 
 @case_for("docs/getting-started.md")

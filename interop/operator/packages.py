@@ -90,13 +90,19 @@ def deb():
     )
     new, mine = m1("ls /var/backups/quorate").split()
     assert not new.startswith("2020") and mine == "mine.backup"
-    before = m1(f"echo ETCD_MISSPELT=1 >> /etc/quorate/quorate.env; {pid}")
+    exposed = 'bind = "0.0.0.0"\nhost = "m1"\ninsecure = { allow_plaintext = true, allow_unauthenticated = true }'
+    before = m1(f"echo '{exposed}' >> /etc/quorate/quorate.toml; {pid}")
     m1(f"apt-get install -y ./newer.deb; systemctl is-active quorate; {read_key}")
     assert m1(pid) != before
     warnings = m1("journalctl --sync; journalctl -u quorate -p warning")
-    assert "ETCD_MISSPELT" in warnings and "became leader" not in warnings
+    assert "without TLS" in warnings and "became leader" not in warnings
+    # An invalid configuration is reported once, and not retried.
+    m1("echo 'nmae = 1' >> /etc/quorate/quorate.toml; ! systemctl restart quorate")
+    assert m1("systemctl show -P ActiveState quorate") == "failed\n"
+    assert "did you mean name?" in m1("journalctl --sync; journalctl -u quorate")
+    m1("sed -i /nmae/d /etc/quorate/quorate.toml; systemctl start quorate")
     m1(
-        "apt-get remove -y quorate; test ! -e /usr/bin/quorate; test -e /etc/quorate/quorate.env; "
+        "apt-get remove -y quorate; test ! -e /usr/bin/quorate; test -e /etc/quorate/quorate.toml; "
         "! systemctl is-active quorate"
     )
     m1("apt-get purge -y quorate")
@@ -119,30 +125,35 @@ def production_setup():
     page, start_time = Page("docs/production-setup.md", m1.prefix), time.monotonic()
     for substring, expected in (
         ("apt-get update", "problems: 0"),
-        ("openssl req", ""),
-        ("ETCD_NAME", "True"),
+        ("quorate init --apis", "Wrote the files"),
+        ("scp -p", "leader"),
         ("umask", "OK"),
-        ("BACKUP_FROM", ""),
+        ("backup.env", ""),
         ("prometheus.yml", ""),
         ("systemctl stop", "hello"),
     ):
         page.run(substring, expect=expected)
     print(f"note: the seven steps took {time.monotonic() - start_time:.0f} s")
-    page.type("! quorate ctl get app/greeting")
-    page.type("! quorate ctl --user $app put other 1")
+    page.type("! quorate ctl --endpoints m1:2379 --cacert quorate-cluster/ca.pem get app/greeting")
+    page.type("! quorate ctl $app put other 1")
+    events = "curl --cacert quorate-cluster/ca.pem https://m2:2113/streams/%24all -H Accept:application/json"
+    page.type(f"! {events} && {events} -u root:$(cat quorate-cluster/root.password)")
     page.wait("""curl m1:9090/api/v1/query -d 'query=sum(etcd_server_has_leader)' | grep '"3"'""")
     page.type("curl http://m1:9090/classic/alerts | grep QuorateNoQuorum")
-    page.type("curl --cacert ca.pem https://m2:2384/ | grep -i '<title>'")
+    page.type("curl --cacert quorate-cluster/ca.pem https://m2:2384/ | grep -i '<title>'")
     m2.reboot()
     eventually(m2, "systemctl is-active quorate; systemctl is-active quorate-backup.timer")
     newer_package("m3/root")
     m3("apt-get install -y ./newer.deb; systemctl is-active quorate")
-    page.type("quorate ctl --user $app put app/later undone")
+    page.run("rm -rf /var/lib/quorate/data")
+    page.wait("quorate ctl --context cluster --endpoints m3:2379 get app/greeting | grep hello")
+    page.run("m2.old")
+    page.type("quorate ctl $app put app/later undone")
     for machine in (m2, m3):
         machine("systemctl stop quorate")
-    page.wait("(! quorate doctor cluster --user $root) | grep -cE 'PROBLEM +(quorum|endpoint)' | grep 3")
+    page.wait("(! quorate doctor cluster) | grep -cE 'PROBLEM +(quorum|endpoint)' | grep 3")
     assert "undone" not in page.run("backup=", expect="hello")
-    page.wait("quorate doctor cluster --user $root")
+    page.wait("quorate doctor cluster")
     page.finish()
 
 
@@ -174,7 +185,7 @@ def pod(ordinal, n):
     """Creates and starts a pod at 10.0.0.n, in place of the StatefulSet controller and the kubelet."""
     name, stateful_set = f"store-{ordinal}", kubectl_get("statefulset store")["spec"]
     spec, claim = stateful_set["template"]["spec"], f"data-{name}"
-    spec.setdefault("volumes", []).append({"name": "data", "persistentVolumeClaim": {"claimName": claim}})
+    spec["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": claim}})
     for kind, object_name, object_spec in (
         ("PersistentVolumeClaim", claim, stateful_set["volumeClaimTemplates"][0]["spec"]),
         ("Pod", name, spec),
@@ -195,7 +206,7 @@ def pod(ordinal, n):
         }
     )
     mounts = {
-        mount["mountPath"]: {"data": claim, "tls": "secret"}[mount["name"]]
+        mount["mountPath"]: {"data": claim, "tls": "secret", "root-password": "root-secret"}[mount["name"]]
         for mount in container_spec["volumeMounts"]
     }
     running = container(
@@ -234,9 +245,11 @@ def chart():
     start_control_plane()
     certificate("tls.crt", "tls.key", f"DNS:store,DNS:*.{DOMAIN}")
     sh("cp ca.pem ca.crt; install -Dm 644 -t secret tls.crt tls.key ca.crt")
+    sh("echo secret > password; install -Dm 644 -t root-secret password")
+    assert "insecure=true" in sh("! helm template plain *.tgz --set image.repository=q")
     sh(
-        "helm lint --strict *.tgz --set image.repository=q; "
-        "helm template plain *.tgz --set image.repository=q | kubectl create -f -"
+        "helm lint --strict *.tgz --set image.repository=q,insecure=true; "
+        "helm template plain *.tgz --set image.repository=q,insecure=true | kubectl create -f -"
     )
     page = Page("docs/installation.md")
     page.run("create secret", expect="deployed")
@@ -254,7 +267,7 @@ def chart():
     eventually(sh, second.readiness_probe)
     sh("rm -r data-store-2")
     assert pod(2, 3).wait(240) == 1, "a member that lost its volume must be rejected"
-    page.run("ctl=", expect="added", replace={"kubectl exec store-0 --": "runc exec store-0"})
+    page.run("clusterState=existing", replace={"kubectl exec store-0 --": "runc exec store-0"})
     sh("rm -r data-store-2")
     eventually(sh, pod(2, 2).readiness_probe)
     stop(first)

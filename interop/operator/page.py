@@ -9,7 +9,7 @@ from sandbox import ROOT, eventually, sh, start, stop
 
 # Commands that run until they are interrupted. A reader would give each its own terminal.
 LONG_RUNNING = re.compile(
-    r"(quorate (server|etcd2|eventstore|dev)|\./(etcd|colonies server|server\d|startn\d)|kube-apiserver"
+    r"(quorate (start|server|etcd2|eventstore|dev)(?![^\n]*(--check|--print-config))|\./(etcd|colonies server|server\d|startn\d)|kube-apiserver"
     r"|cargo run .*-- dev|(quorate ctl|etcdctl) .*(watch|elect|keep-alive|until interrupted)"
     r"|curl .*wait=true)\b"
 )

@@ -5,8 +5,12 @@
 {{- range until (int .Values.members) }}
 {{- $initialMembers = append $initialMembers (printf "%s-%d=%s://%s-%d.%s:2380" $name . $scheme $name . $domain) }}
 {{- end }}
+{{- if not (or .Values.insecure (and .Values.tlsSecret .Values.rootPasswordSecret)) }}
+{{- fail "set tlsSecret and rootPasswordSecret, or set insecure=true to give every pod full access" }}
+{{- end }}
+{{- $adminApi := without .Values.apis "console" | first | required "apis must have an API besides the console" }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- if ne (dig "data" "ETCD_INITIAL_CLUSTER" "" .) (join "," $initialMembers) }}
+{{- if ne (dig "data" "QUORATE_CLUSTER_MEMBERS" "" .) (join "," $initialMembers) }}
 {{- fail "members, clusterDomain and the use of TLS cannot be changed after bootstrap: keep the existing values" }}
 {{- end }}
 {{- end }}
@@ -17,8 +21,8 @@ metadata:
   name: {{ $name }}
   labels: {{ include "quorate.labels" . }}
 data:
-  ETCD_INITIAL_CLUSTER: {{ join "," $initialMembers }}
-  ETCD_INITIAL_CLUSTER_STATE: {{ .Values.clusterState }}
+  QUORATE_CLUSTER_MEMBERS: {{ join "," $initialMembers }}
+  QUORATE_CLUSTER_STATE: {{ .Values.clusterState }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -66,37 +70,51 @@ spec:
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # For 'kubectl exec POD -- quorate ctl'.
-            - {name: QUORATE_ENDPOINTS, value: "{{ $scheme }}://$(POD).{{ $domain }}:2379"}
+            # For 'kubectl exec POD -- quorate status' and the other commands.
+            - {name: QUORATE_ENDPOINTS, value: "{{ $scheme }}://$(POD).{{ $domain }}:{{ include "quorate.port" $adminApi }}"}
             {{- if .Values.tlsSecret }}
             - {name: QUORATE_CACERT, value: /tls/ca.crt}
+            {{- end }}
+            {{- if .Values.rootPasswordSecret }}
+            - {name: QUORATE_USER, value: root}
+            - {name: QUORATE_PASSWORD_FILE, value: /root-password/password}
             {{- end }}
           envFrom:
             - configMapRef: {name: {{ $name }}}
           args:
-            - server
+            - start
             - --name=$(POD)
             - --data-dir=/var/lib/quorate/data
-            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
-            - --advertise-client-urls={{ $scheme }}://$(POD).{{ $domain }}:2379
-            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
-            - --initial-advertise-peer-urls={{ $scheme }}://$(POD).{{ $domain }}:2380
-            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --apis={{ join "," .Values.apis }}
+            - --bind=0.0.0.0
+            - --host=$(POD).{{ $domain }}
+            - --metrics-listen=http://0.0.0.0:2381
+            - --log-format=json
+            {{- if has "etcd2" .Values.apis }}
+            - --etcd2-listen={{ include "quorate.port" "etcd2" }}
+            {{- end }}
+            {{- if has "colonies" .Values.apis }}
+            - --colonies-server-id={{ required "the Colonies API requires coloniesServerId" .Values.coloniesServerId }}
+            {{- end }}
             {{- if .Values.tlsSecret }}
-            - --cert-file=/tls/tls.crt
-            - --key-file=/tls/tls.key
-            - --peer-cert-file=/tls/tls.crt
-            - --peer-key-file=/tls/tls.key
-            - --peer-trusted-ca-file=/tls/ca.crt
-            # A pod's IP address has one DNS name per service. Peers are still verified by connecting back to
-            # their URLs.
-            - --peer-skip-client-san-verification
+            - --tls-cert-file=/tls/tls.crt
+            - --tls-key-file=/tls/tls.key
+            - --tls-ca-file=/tls/ca.crt
+            {{- else }}
+            - --insecure-allow-plaintext
+            {{- end }}
+            {{- if .Values.rootPasswordSecret }}
+            - --auth-root-password-file=/root-password/password
+            {{- else }}
+            - --insecure-allow-unauthenticated
             {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
           ports:
-            - {name: client, containerPort: 2379}
+            {{- range .Values.apis }}
+            - {name: {{ . }}, containerPort: {{ include "quorate.port" . }}}
+            {{- end }}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
           # Only the readiness probe requires quorum, because restarting a member does not restore it.
@@ -120,12 +138,21 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
-      {{- with .Values.tlsSecret }}
+            {{- if .Values.tlsSecret }}
             - {name: tls, mountPath: /tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.rootPasswordSecret }}
+            - {name: root-password, mountPath: /root-password, readOnly: true}
+            {{- end }}
       volumes:
+        {{- with .Values.tlsSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}}
-      {{- end }}
+        {{- end }}
+        {{- with .Values.rootPasswordSecret }}
+        - name: root-password
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -6,7 +6,9 @@ metadata:
 spec:
   selector: {{ include "quorate.labels" . }}
   ports:
-    - {name: client, port: 2379}
+    {{- range .Values.apis }}
+    - {name: {{ . }}, port: {{ include "quorate.port" . }}}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service

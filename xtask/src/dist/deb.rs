@@ -21,8 +21,9 @@ pub fn make(workspace: &PackageWorkspace, binary: &Binary, tree: &Path) -> anyho
     output(Command::new("gzip").arg("-9n").arg(changelog))?;
     write_file(&package.join("DEBIAN/md5sums"), checksums("md5sum", &package)?)?;
     copy(&debian_dir.join("etc"), &package.join("etc/quorate"))?;
-    // These files may contain passwords, and only systemd reads them.
-    for file in files_below(&package.join("etc"))? {
+    // The variables may contain passwords, and only systemd reads them. The member itself reads quorate.toml.
+    for file in files_below(&package.join("etc"))?.into_iter().filter(|file| !file.ends_with("quorate.toml"))
+    {
         fs::set_permissions(file, fs::Permissions::from_mode(0o600))?;
     }
     let mut size_kib = 0;

@@ -16,7 +16,7 @@ use quorate_colonies_cli as colonies;
 use quorate_command::connection::contexts;
 use quorate_command::{command_line, print};
 use quorate_ctl as ctl;
-use quorate_servers::{balsa, dev, gateway, start};
+use quorate_servers::{balsa, dev, gateway, init, start};
 
 const ABOUT: &str = "A replicated store that speaks the protocols of the systems people already run";
 
@@ -93,6 +93,7 @@ fn tree() -> Command {
         .subcommand_required(true)
         .disable_help_subcommand(true)
         .subcommands([
+            as_subcommand(init::InitArgs::command(), "init"),
             start::command(),
             server(),
             etcd2(),

@@ -20,13 +20,14 @@ use quorate_colonies_cli as colonies;
 use quorate_command::connection::contexts;
 use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
-use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, server, start};
+use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, init, server, start};
 
 const USAGE: &str = "Quorate: a replicated store that speaks the protocols of the systems people already run.
 
 Usage: quorate COMMAND [flags]
 
 Commands:
+  init         generate the certificates and configuration files of a cluster
   start        run one member of a cluster, with any set of APIs
   server       run one member of a cluster; accepts etcd's flags
   etcd2        run one machine of an etcd 0.4 cluster; accepts etcd 0.4's flags
@@ -91,6 +92,7 @@ fn main() -> ExitCode {
 
 fn run(command: &str, rest: &[String]) -> ExitCode {
     match command {
+        "init" => init::main(rest),
         "start" => start::main(rest),
         "server" => server::main(rest, None),
         "etcd2" => etcd2::main(rest, None),
@@ -128,7 +130,7 @@ fn help(topics: &[String]) -> ExitCode {
         Some("eventstore") => print::text(&quorate_api_eventstore::settings::page()),
         Some("dev") => print::text(dev::USAGE),
         Some(
-            command @ ("start" | "colonies" | "context" | "ctl" | "doctor" | "gateway" | "cluster"
+            command @ ("init" | "start" | "colonies" | "context" | "ctl" | "doctor" | "gateway" | "cluster"
             | "migrate" | "backup" | "restore" | "dump-log" | "completions" | "man"),
         ) => {
             // 'help ctl get' is equivalent to 'ctl get --help'.

@@ -10,6 +10,9 @@ use quorate_api_etcd2::Dialect;
 const PEER_PORT: u16 = 2380;
 
 impl Api {
+    /// All APIs.
+    pub const ALL: [Self; 6] =
+        [Self::Etcd3, Self::EventStore, Self::Etcd2, Self::Balsa, Self::Colonies, Self::Console];
     /// The APIs that have client ports, in the order in which one is chosen as the primary API.
     const WITH_CLIENT_PORTS: [Self; 5] =
         [Self::Etcd3, Self::EventStore, Self::Etcd2, Self::Balsa, Self::Colonies];

@@ -253,7 +253,7 @@ impl Checker<'_> {
             "apis",
             "at least one API besides the console is required",
         );
-        for api in [Api::Etcd3, Api::EventStore, Api::Etcd2, Api::Balsa, Api::Colonies, Api::Console] {
+        for api in Api::ALL {
             if let Some(key) = self.first_changed(api.name()).filter(|_| !config.serves(api)) {
                 self.report(&[&key, "apis"], format!("{key} has no effect; add \"{}\" to apis", api.name()));
             }

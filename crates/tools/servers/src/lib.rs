@@ -10,6 +10,7 @@ pub mod dev;
 pub mod etcd2;
 pub mod eventstore;
 pub mod gateway;
+pub mod init;
 pub mod server;
 mod snet;
 pub mod start;

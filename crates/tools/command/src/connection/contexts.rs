@@ -55,10 +55,14 @@ impl SavedContext {
         }
     }
 
+    fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let Self { cacert, cert, key, password_file, token_file, server_key_file, .. } = self;
+        [cacert, cert, key, password_file, token_file, server_key_file].into_iter().flatten()
+    }
+
     /// Makes all paths absolute, so that the context works in any directory.
     fn with_absolute_paths(mut self) -> anyhow::Result<Self> {
-        let Self { cacert, cert, key, password_file, token_file, server_key_file, .. } = &mut self;
-        for path in [cacert, cert, key, password_file, token_file, server_key_file].into_iter().flatten() {
+        for path in self.paths() {
             if !path.exists() {
                 return Err(invalid(format!("the file {} does not exist", path.display())));
             }
@@ -95,7 +99,14 @@ impl ContextFile {
         let Some(path) = Self::path(lookup).filter(|path| path.exists()) else { return Ok(Self::default()) };
         let text =
             std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        toml::from_str(&text).with_context(|| format!("{} is invalid", path.display()))
+        let mut file: Self =
+            toml::from_str(&text).with_context(|| format!("{} is invalid", path.display()))?;
+        // Relative paths let a file be copied together with the certificates, as those of `quorate init` are.
+        let dir = std::path::absolute(&path)?.with_file_name("");
+        for named in file.contexts.values_mut().flat_map(SavedContext::paths) {
+            *named = dir.join(&*named);
+        }
+        Ok(file)
     }
 
     /// Replaces the file atomically.
