@@ -132,6 +132,22 @@ def trying_with_etcd(page):
     page.run("--keys-only", expect="old/key")
 
 
+@case_for("docs/erasure.md")
+def erasure(page):
+    start("quorate eventstore --insecure --db events")
+    start_single_member(extra_flags="--data-dir keys")
+    page.wait("curl 127.0.0.1:2113/health/live")
+    page.type(
+        "curl 127.0.0.1:2113/streams/person-1 -H 'ES-EventType: Told' -H 'Content-Type: application/json' "
+        "-d '\"forget-me\"'; etcdctl put secrets/token forget-me"
+    )
+    page.run("ES-HardDelete")
+    page.wait("curl 127.0.0.1:2113/admin/scavenge/last | grep Success")
+    page.run("secrets/token")
+    sh("! grep -rl forget-me events keys")
+    page.run("quorate erase", expect="complete")
+
+
 @case_for("docs/embedding.md")
 def embedding(page):
     [program] = blocks("docs/embedding.md", "rust")

@@ -3,11 +3,15 @@
 usage: eventstore_moving.py URL fill|more|show|go_on
 """
 
+import base64
 import faulthandler
 import hashlib
 import os
+import ssl
 import sys
 import time
+from urllib.parse import parse_qs, urlsplit
+from urllib.request import Request, urlopen
 
 from kurrentdbclient import KurrentDBClient, NewEvent, StreamState
 from kurrentdbclient.exceptions import NotFoundError, StreamIsDeletedError
@@ -29,13 +33,21 @@ def wait_until(holds):
         time.sleep(0.1)
 
 
+def scavenge():
+    url = urlsplit(sys.argv[1])
+    [ca_file] = parse_qs(url.query).get("tlsCaFile", [None])
+    headers = {"Authorization": "Basic " + base64.b64encode(f"{url.username}:{url.password}".encode()).decode()}
+    address = f"{'https' if ca_file else 'http'}://{url.hostname}:{url.port}/admin/scavenge"
+    urlopen(Request(address, b"", headers), context=ssl.create_default_context(cafile=ca_file))
+
+
 def fill():
     for stream in SHORT:
         append(stream, 9)
     CLIENT.set_stream_metadata("cut", metadata={"$tb": 5, "own": 1})
     CLIENT.set_stream_metadata("counted", metadata={"$maxCount": 3})
     CLIENT.delete_stream("revived", current_version=ANY)
-    # Wait until the stream's first events have been removed from $all.
+    scavenge()
     wait_until(lambda: sum(one.stream_name == "cut" for one in CLIENT.read_all()) == 4)
     for _ in range(2):
         append("order-1", 600)

@@ -23,7 +23,7 @@ use crate::server::SHARED_APIS;
 pub use quorate_api_eventstore::server::{
     Certificates, GossipError, GossipSeeds, NetworkAddress, Settings, StartError, port,
 };
-pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, VERSION};
+pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, ScavengeConfig, VERSION};
 
 /// Starts a node: discovers its cluster if it has no data, opens its data and binds its ports.
 ///

@@ -308,7 +308,7 @@ impl CallContext<'_> {
             Method::MemberPromote => self.member_promote(&grpc::decode(message)?).await,
             Method::Alarm => self.alarm(&grpc::decode(message)?).await,
             Method::Status => self.status(&grpc::decode(message)?).await,
-            Method::Defragment => self.defragment(&grpc::decode(message)?),
+            Method::Defragment => self.defragment(&grpc::decode(message)?).await,
             Method::Hash => self.hash(&grpc::decode(message)?).await,
             Method::HashKv => self.hash_kv(&grpc::decode(message)?).await,
             Method::Downgrade => self.downgrade(&grpc::decode(message)?).await,

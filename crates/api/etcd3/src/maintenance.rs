@@ -64,10 +64,21 @@ impl CallContext<'_> {
         }))
     }
 
-    /// Does nothing, because space is reclaimed automatically.
-    pub(super) fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<UnaryResponse, Status> {
-        let response = pb::DefragmentResponse { header: None };
-        Ok(self.shared.metrics.requests.measure_defragment(|| UnaryResponse::message(&response)))
+    /// Erases compacted versions from the files of all members, which keep serving meanwhile. It waits for the
+    /// members that are reachable; the others follow when they return.
+    pub(super) async fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<UnaryResponse, Status> {
+        let erasure = async {
+            let number = self.handle().request_erasure().await?;
+            self.handle().wait_for_erasure(number).await
+        };
+        for member in self.shared.metrics.requests.measure_defragment(erasure).await? {
+            tracing::warn!(
+                member = %member.id,
+                name = member.name,
+                "a member is unreachable; it keeps compacted values on its disk until it returns"
+            );
+        }
+        Ok(UnaryResponse::message(&pb::DefragmentResponse { header: None }))
     }
 
     /// Hashes the whole key space on a blocking thread, so that disk reads do not stall the network thread.

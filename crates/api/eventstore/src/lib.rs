@@ -39,6 +39,7 @@ mod reading;
 mod record;
 mod render;
 mod response_budget;
+mod scavenging;
 pub mod server;
 mod sessions;
 #[cfg(feature = "settings")]
@@ -70,13 +71,13 @@ use tokio::sync::Notify;
 
 use self::access::{AclCache, Caller, Credentials};
 use self::error::{EventStoreError, UNIMPLEMENTED};
-use self::operations::OperationsState;
 use self::response_budget::ResponseBudget;
 
 pub use self::importing::is_importable;
 pub use self::leadership::priority_url;
 pub use self::nodes::TCP_URL;
 pub use self::projections::ProjectionsConfig;
+pub use self::scavenging::ScavengeConfig;
 pub use self::users::{InitialAccounts, bootstrap_accounts};
 
 /// The KurrentDB version whose API is implemented.
@@ -113,6 +114,7 @@ pub struct Config {
     pub anonymous_streams: bool,
     /// `None` if this node neither runs nor serves projections.
     pub projections: Option<ProjectionsConfig>,
+    pub scavenge: ScavengeConfig,
     /// Notified when an operator requests that the node shut down.
     pub stop: Arc<Notify>,
     /// The destination for traces of TCP requests. The listener traces the other requests.
@@ -142,6 +144,7 @@ impl Default for Config {
             is_read_only: false,
             anonymous_streams: false,
             projections: None,
+            scavenge: ScavengeConfig::default(),
             stop: Arc::default(),
             traces: None,
         }
@@ -164,7 +167,8 @@ struct EventStoreState {
     passwords: PasswordHasher,
     acls: AclCache,
     log_limiter: LogRateLimiter,
-    operations: OperationsState,
+    /// Wakes the task that carries out scavenges.
+    scavenge_started: Notify,
     leadership: leadership::LeadershipState,
     /// Held while a projection is changed, because each change may start a process and all changes write to
     /// the same stream.
@@ -204,7 +208,7 @@ impl EventStore {
             passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
             log_limiter: LogRateLimiter::default(),
-            operations: OperationsState::default(),
+            scavenge_started: Notify::new(),
             leadership: leadership::LeadershipState::default(),
             projection_change_lock: tokio::sync::Mutex::default(),
             state_conversion_lock: tokio::sync::Mutex::default(),
@@ -230,6 +234,7 @@ impl Api for EventStore {
         self.shared.leadership.tasks_started.call_once(|| {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
+            tokio::spawn(Arc::clone(&self.shared).run_scavenges(stopping.clone()));
             Arc::clone(&self.shared).run_projections(stopping.clone());
         });
         Arc::new(EventStoreHandler { shared: Arc::clone(&self.shared), stopping: stopping.clone() })

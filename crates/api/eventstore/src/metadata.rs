@@ -12,7 +12,7 @@ use super::access::has_acl;
 use super::error::EventStoreError;
 use super::record::EventContent;
 
-const METADATA_EVENT_TYPE: &str = "$metadata";
+pub(super) const METADATA_EVENT_TYPE: &str = "$metadata";
 const TRUNCATE_BEFORE: &str = "$tb";
 
 /// If `name` is a metadata stream, returns the stream that it describes.

@@ -1,18 +1,16 @@
 //! Operator requests: the `Operations` and `Monitoring` services, and the `/admin` and `/stats` pages.
 //!
-//! Space is reclaimed automatically, indexes need no merging, and persistent subscriptions need no restart.
-//! Requests for these succeed without doing anything, since the state that they ask for already holds.
+//! Indexes need no merging, and persistent subscriptions need no restart. Requests for these succeed without
+//! doing anything, since the state that they ask for already holds.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ::http::{Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::monitoring::{StatsReq, StatsResp};
-use quorate_eventstore_wire::eventstore::operations::scavenge_resp::ScavengeResult;
-use quorate_eventstore_wire::eventstore::operations::{ScavengeResp, SetNodePriorityReq, StopScavengeReq};
+use quorate_eventstore_wire::eventstore::operations::{SetNodePriorityReq, StopScavengeReq};
 use quorate_member::process;
 use quorate_models::streams::last_position;
 use quorate_net::grpc::{self, Code};
@@ -42,40 +40,7 @@ struct NodeStatistic {
     value: Value,
 }
 
-/// The state of operator requests on this node.
-#[derive(Default)]
-pub(super) struct OperationsState {
-    /// The ID that was returned for the most recent scavenge request.
-    scavenge: Mutex<Option<String>>,
-}
-
-fn scavenge(id: String, result: ScavengeResult) -> ScavengeResp {
-    ScavengeResp { scavenge_id: id, scavenge_result: result.into() }
-}
-
 impl EventStoreState {
-    fn last_scavenge(&self) -> std::sync::MutexGuard<'_, Option<String>> {
-        self.operations.scavenge.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn start_scavenge(&self) -> ScavengeResp {
-        let id = id_text(&quorate_tls::random().to_be_bytes());
-        *self.last_scavenge() = Some(id.clone());
-        scavenge(id, ScavengeResult::Started)
-    }
-
-    fn stop_scavenge(&self, id: &str) -> Result<ScavengeResp, EventStoreError> {
-        match self.last_scavenge().take_if(|last| last == id) {
-            Some(id) => Ok(scavenge(id, ScavengeResult::Stopped)),
-            None => Err(EventStoreError::with_exception(
-                "scavenge-not-found",
-                Code::NotFound,
-                format!("Scavenge '{id}' is not found."),
-            )
-            .with_trailer("scavenge-id", id)),
-        }
-    }
-
     /// Permanently removes a node from the cluster. It is identified by its `instanceId` or its client
     /// address.
     async fn remove_node(&self, node_name: &str) -> Result<(), EventStoreError> {
@@ -131,10 +96,12 @@ impl CallContext {
     ) -> Result<Bytes, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         match method {
-            "StartScavenge" => return Ok(grpc::framed(&self.start_scavenge())),
+            "StartScavenge" => {
+                return Ok(grpc::framed(&self.start_scavenge_call(read_unary(messages).await?).await?));
+            }
             "StopScavenge" => {
                 let options = read_unary::<StopScavengeReq>(messages).await?.options.unwrap_or_default();
-                return Ok(grpc::framed(&self.stop_scavenge(&options.scavenge_id)?));
+                return Ok(grpc::framed(&self.stop_scavenge(&options.scavenge_id).await?));
             }
             "ResignNode" => self.resign().await?,
             "SetNodePriority" => {
@@ -208,13 +175,8 @@ impl CallContext {
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match (request.method(), &parts[..]) {
-            (&Method::POST, ["scavenge"]) => {
-                let ScavengeResp { scavenge_id, .. } = self.start_scavenge();
-                return Ok(json_page(&json!({ "scavengeId": scavenge_id })));
-            }
-            (&Method::DELETE, ["scavenge", id]) => {
-                let ScavengeResp { scavenge_id, .. } = self.stop_scavenge(id)?;
-                return Ok(json_page(&json!({ "scavengeId": scavenge_id })));
+            (method, ["scavenge", rest @ ..]) => {
+                return self.scavenge_page(method, rest, request.uri().query().unwrap_or_default()).await;
             }
             (&Method::POST, ["node", "priority", priority]) => match priority.parse() {
                 Ok(priority) => self.set_priority(priority).await?,

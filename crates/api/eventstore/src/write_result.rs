@@ -58,6 +58,7 @@ impl CallContext {
             StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { part, rejection }),
             StreamsResult::Subscription(_)
             | StreamsResult::Upload(_)
+            | StreamsResult::Scavenge(_)
             | StreamsResult::Reclaimed { .. }
             | StreamsResult::StaleAuth { .. } => {
                 unreachable!("a command on events returns a result for events")

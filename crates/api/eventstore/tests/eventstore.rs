@@ -4,7 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use quorate::eventstore::{self, InitialAccounts, Settings};
+use quorate::eventstore::{self, InitialAccounts, ScavengeConfig, Settings};
 use quorate_interop::wait_until;
 
 /// Sends a request and returns the response's status and body. `user` is `name:password`, or empty for an
@@ -160,5 +160,33 @@ async fn stalled_readers_cannot_exceed_the_response_budget() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     drop(stalled);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn automatic_scavenge_waits_for_persistent_subscriptions() {
+    let scavenge = ScavengeConfig { grace_period: Some(Duration::from_secs(1)), ..ScavengeConfig::default() };
+    let settings = Settings { http_port: 0, peer_port: 0, scavenge, ..Settings::in_memory() };
+    let node = eventstore::start(&settings).await.expect("the node starts");
+    node.ready().await.expect("the node becomes ready");
+    let send = |request: &str, body: &str| send(node.client_addrs()[0], request, "", body);
+    let is_in_all = |text: &str| send("GET /streams/$all/head/backward/100?embed=body", "").1.contains(text);
+    assert_eq!(send("POST /streams/unwatched-1", r#""alpha""#).0, 201);
+    assert_eq!(send("POST /streams/watched-1", r#""omega""#).0, 201);
+    assert_eq!(send("PUT /subscriptions/$ce-watched/group", r#"{"startFrom": 0}"#).0, 201);
+    // A scavenge that removes the stream that is deleted last has also visited the other.
+    assert_eq!(
+        (send("DELETE /streams/watched-1", "").0, send("DELETE /streams/unwatched-1", "").0),
+        (204, 204)
+    );
+
+    let has_succeeded = || send("GET /admin/scavenge/last", "").1.contains("Success");
+    wait_until("a scavenge succeeds", has_succeeded).expect("one runs automatically");
+    assert_eq!((is_in_all("alpha"), is_in_all("omega")), (false, true));
+    let has_history = || send("GET /streams/$scavenges?embed=body", "").1.contains("$scavengeCompleted");
+    wait_until("the history is written", has_history).expect("it is");
+
+    assert_eq!(send("DELETE /subscriptions/$ce-watched/group", "").0, 200);
+    wait_until("the event is removed", || !is_in_all("omega")).expect("nothing holds it back");
     node.shutdown().await;
 }

@@ -96,7 +96,8 @@ impl Client {
             .map(FromWire::from_wire)
     }
 
-    /// Defragments the store of the member at `endpoint`. Quorate members do not need this and do nothing.
+    /// Defragments the store of the member at `endpoint`. Quorate erases compacted values from the files of all
+    /// members, and responds when the reachable ones have finished.
     ///
     /// # Errors
     /// - `Config`: the endpoint is invalid; correct it.

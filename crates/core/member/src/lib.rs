@@ -6,6 +6,7 @@
 mod admission;
 pub mod config;
 mod cost;
+mod erasure;
 mod handle;
 mod large_commands;
 mod locks;
@@ -23,6 +24,7 @@ mod watchdog;
 
 pub use config::{CLUSTER_TOKEN_DEFAULT, Config, InitialState, JoinConfig, PeerTls};
 pub use cost::MeteredResult;
+pub use erasure::MemberErasure;
 pub use handle::MemberHandle;
 pub use large_commands::ChunkPermit;
 pub use log_rate_limiter::LogRateLimiter;

@@ -19,6 +19,7 @@ mod auth_records;
 mod budget;
 pub mod bump;
 mod encoding;
+pub mod erasure;
 mod expiry_clock;
 pub mod feed;
 pub mod jobs;
@@ -40,8 +41,8 @@ pub use feed::EventsEvicted;
 pub use model::{CommandKind, FeatureVersion, LeaderState, Model, ModelId, NoQuery, TableSpec};
 pub use registry::{
     COMMAND_KINDS, ChangeFeeds, Command, CommandResult, DecodeError, LeaderStates, Models, Query,
-    QueryResult, RegisteredModel, TABLES, inner_command_kind, is_auth_enabled, table, table_hashes,
-    tables_larger_than_memory,
+    QueryResult, RegisteredModel, TABLES, has_pending_removals, inner_command_kind, is_auth_enabled, table,
+    table_hashes, tables_larger_than_memory,
 };
 
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
 use crate::accounts::AuthorizedAt;
@@ -157,6 +157,12 @@ pub trait Model: Sized {
     /// Performs one slice of background work, covering about `records_max` records. Returns whether more
     /// remains.
     fn run_background_work(&mut self, _tables: &mut Tables, _records_max: usize) -> bool {
+        false
+    }
+
+    /// Returns whether the tables still hold data that entries up to `through` have removed or abandoned, and
+    /// that later entries will delete. An erasure waits until they do not.
+    fn has_pending_removals(_tables: &Tables, _through: LogIndex) -> bool {
         false
     }
 

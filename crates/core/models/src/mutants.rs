@@ -61,6 +61,10 @@ pub enum Mutant {
     IgnoreMissingChunks,
     /// Staged chunks are lost when a member restarts.
     ForgetStagedAtStart,
+    /// An erasure begins although earlier removals are unfinished.
+    EraseBeforeRemovals,
+    /// An automatic scavenge removes events whose grace period has not ended.
+    IgnoreGracePeriod,
 }
 
 quorate_ids::planting!();

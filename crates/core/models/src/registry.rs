@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Revision, Term, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, Monotonic, RequestOrigin, Revision, Term, WallTime};
 use quorate_store::{Store, TableId, Tables};
 
 use crate::budget::{ApplyRejection, apply_within_budget};
@@ -153,6 +153,12 @@ macro_rules! models {
         #[must_use]
         pub fn is_auth_enabled(tables: &Tables) -> bool {
             $(<$model>::is_auth_enabled(tables))||+
+        }
+
+        /// Returns whether any model has unfinished removals; see [`Model::has_pending_removals`].
+        #[must_use]
+        pub fn has_pending_removals(tables: &Tables, through: LogIndex) -> bool {
+            $(<$model>::has_pending_removals(tables, through))||+
         }
 
         /// The change feeds of all models. The apply stage pushes to them, and all readers share them.
@@ -369,5 +375,6 @@ models! {
     TREE = 2, Tree in tree: crate::tree::Tree;
     JOBS = 3, Jobs in jobs: crate::jobs::Jobs;
     STREAMS = 4, Streams in streams: crate::streams::Streams;
+    ERASURE = 7, Erasure in erasure: crate::erasure::Erasures;
     STAGED = 8, Staged in staged: crate::staged::Staged;
 }

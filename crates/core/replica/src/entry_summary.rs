@@ -90,6 +90,7 @@ fn command_kind(command: &Command) -> String {
         Command::Tree(command) => variant_name(command),
         Command::Jobs(command) => variant_name(&command.action),
         Command::Streams(command) => streams_kind(command),
+        Command::Erasure(command) => variant_name(command),
         Command::Staged(command) => variant_name(command),
     }
 }

@@ -90,6 +90,10 @@ pub enum Mutant {
     CampaignDuringMove,
     /// A restarted member reports its revision before it has replayed its log.
     ReportStatusDuringReplay,
+    /// An erasure leaves the WAL as it is.
+    EraseWithoutWal,
+    /// An erasure is reported although another generation of the store may exist.
+    EraseWithoutSnapshots,
 }
 
 quorate_ids::planting!();

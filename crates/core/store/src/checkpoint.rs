@@ -11,6 +11,7 @@ use quorate_ids::LogIndex;
 
 use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES, generation_dir, run_name, run_path, segment_name};
 use crate::corrupt_files::IndexRebuild;
+use crate::erasure::Erasure;
 use crate::manifest::{Manifest, SegmentInfo, TableInfo};
 use crate::memtable::{Extent, Memtable};
 use crate::merge::RunMerge;
@@ -75,6 +76,7 @@ pub(crate) struct BackgroundWriter {
     pub(crate) obsolete: Vec<(u64, ObsoleteFile)>,
     pub(crate) rewriting: Option<SegmentRewrite>,
     pub(crate) reindexing: Option<IndexRebuild>,
+    pub(crate) erasure: Option<Erasure>,
     /// New leaves that are waiting to replace old ones.
     pub(crate) folding: Option<PreparedFold>,
     /// The key up to which each paged table has been folded in this round.

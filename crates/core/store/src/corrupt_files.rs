@@ -26,7 +26,7 @@ use crate::{MergeStep, Store, StoreError, TableId, Tables};
 pub(crate) struct CorruptFiles {
     /// The segments with records that must be repaired from a peer before the segment can be rewritten.
     pub(crate) awaiting_repair: BTreeSet<u32>,
-    /// The segments whose contents do not match the manifest.
+    /// The segments whose contents do not match the manifest, or that hold records to be erased.
     pub(crate) marked_for_rewrite: BTreeSet<u32>,
     /// Whether a run does not match the manifest, so that the index must be rebuilt.
     pub(crate) index_is_corrupt: bool,
@@ -77,14 +77,17 @@ impl Store {
         self.corrupt_files().index_is_corrupt = true;
     }
 
-    /// Returns whether the next checkpoint would drop a corrupt file or is a step toward that.
+    /// Returns whether the next checkpoint would drop a corrupt or erased file, or is a step toward that.
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {
         let marked_for_rewrite = self.corrupt_files().marked_for_rewrite.clone();
+        let is_erasing = self.is_erasing();
         let tables = self.read();
         let extents = tables.memtable.extents.iter().map(|extent| extent.segment);
         let is_marked = |number: u32| marked_for_rewrite.contains(&number);
         tables.memtable.first_valid_run.is_some()
+            || tables.memtable.is_awaited
+            || (is_erasing && tables.needs_freeze())
             || tables.memtable.vacated.iter().copied().any(is_marked)
             || extents.into_iter().any(is_marked)
     }

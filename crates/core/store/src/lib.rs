@@ -26,6 +26,7 @@ mod backup;
 mod checkpoint;
 mod config;
 mod corrupt_files;
+mod erasure;
 mod error;
 mod fields;
 mod guard;
@@ -65,6 +66,7 @@ pub use config::{
     WritePacer, generation_dir,
 };
 use corrupt_files::CorruptFiles;
+pub use erasure::{ErasureProgress, ErasureStep};
 pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
@@ -133,6 +135,8 @@ struct StoreInner {
     tables: RwLock<Tables>,
     pins: Arc<PinRegistry>,
     corrupt_files: Mutex<CorruptFiles>,
+    /// No other lock is taken while this one is held.
+    erasure_progress: Mutex<ErasureProgress>,
 }
 
 impl Store {
@@ -144,6 +148,7 @@ impl Store {
             tables: RwLock::new(tables),
             pins: Arc::default(),
             corrupt_files: Mutex::default(),
+            erasure_progress: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -57,6 +57,8 @@ pub(crate) struct Manifest {
     pub(crate) meta: CheckpointMeta,
     pub(crate) next_segment_number: u32,
     pub(crate) next_run_number: u64,
+    /// The number of the last erasure that these files have been through, or 0.
+    pub(crate) last_erasure: u64,
     pub(crate) tables: BTreeMap<TableId, TableInfo>,
     /// The runs, from oldest to newest.
     pub(crate) runs: Vec<RunInfo>,
@@ -81,6 +83,7 @@ impl Manifest {
             self.meta.applied_index.0,
             self.meta.applied_term.0,
             self.next_run_number,
+            self.last_erasure,
         ] {
             out.extend_from_slice(&number.to_le_bytes());
         }
@@ -154,7 +157,8 @@ impl Manifest {
         };
         let (generation, counter) = (fields.u64()?, fields.u64()?);
         let (applied_index, applied_term) = (LogIndex(fields.u64()?), Term(fields.u64()?));
-        let (next_run_number, next_segment_number) = (fields.u64()?, fields.u32()?);
+        let (next_run_number, last_erasure, next_segment_number) =
+            (fields.u64()?, fields.u64()?, fields.u32()?);
         let metadata = Bytes::copy_from_slice(fields.bytes()?);
         let meta = CheckpointMeta { applied_index, applied_term, metadata };
         let mut manifest = Self {
@@ -164,6 +168,7 @@ impl Manifest {
             meta,
             next_segment_number,
             next_run_number,
+            last_erasure,
             ..Self::default()
         };
         for _ in 0..fields.u32()? {

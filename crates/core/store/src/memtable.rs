@@ -209,6 +209,8 @@ pub(crate) struct Memtable {
     pub(crate) vacated: Vec<u32>,
     /// Set if the index was rebuilt. This memtable's checkpoint then drops all runs with a lower number.
     pub(crate) first_valid_run: Option<u64>,
+    /// Whether an erasure waits for this memtable's checkpoint.
+    pub(crate) is_awaited: bool,
 }
 
 /// The size of each part of a memtable at one moment.

@@ -93,7 +93,9 @@ impl Store {
     fn start_merge(&self, background: &mut BackgroundWriter) -> Result<Option<RunMerge>, StoreError> {
         let durable = self.durable_manifest();
         let config = self.read().config.clone();
-        let Some(start) = choose_runs(&durable.runs, &config) else { return Ok(None) };
+        let merges_all = durable.runs.iter().any(|run| background.must_merge(run.number));
+        let start = if merges_all { Some(0) } else { choose_runs(&durable.runs, &config) };
+        let Some(start) = start else { return Ok(None) };
         let inputs = &durable.runs[start..];
         let merge = MergedRuns::open(self.disk(), background.generation, inputs)?;
         // Allocate the number only once the merge starts: a checkpoint that ran out of space may have left a

@@ -23,6 +23,10 @@ pub enum Mutant {
     IgnoreLeaves,
     /// A rollback restores the rows in memory, but the next checkpoint still writes the changes.
     KeepRolledBackChanges,
+    /// An erasure keeps the segments that hold removed records.
+    EraseWithoutRewrite,
+    /// An erasure keeps the runs that hold old rows and the keys of removed ones.
+    EraseWithoutMerge,
 }
 
 quorate_ids::planting!();

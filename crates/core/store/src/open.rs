@@ -18,7 +18,10 @@ use crate::paged::LEAF_DIRECTORY_BIT;
 use crate::rows::{TableRows, TableRowsBuilder};
 use crate::run::MergedRuns;
 use crate::segment::{Segment, SegmentFactory};
-use crate::{CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables, generation_dir};
+use crate::{
+    CheckpointMeta, ErasureProgress, OpenError, Store, StoreConfig, StoreError, TableId, Tables,
+    generation_dir,
+};
 
 /// Information about a store that was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,6 +131,7 @@ impl Store {
             let mut tables = self.write();
             *writer = BackgroundWriter::new(&manifest);
             *self.corrupt_files() = CorruptFiles::default();
+            *self.erasure_progress_mut() = ErasureProgress::default();
             *durable = Arc::new(manifest);
             std::mem::replace(&mut *tables, new)
         };
@@ -162,7 +166,7 @@ impl Store {
         for file_info in disk.list(&dir).map_err(|e| StoreError::io(&dir, e))? {
             remove_if_exists(disk, &file_info.path)?;
         }
-        Ok(())
+        disk.sync_dir(&dir).or_else(ignore_not_found).map_err(|e| StoreError::io(&dir, e))
     }
 }
 

@@ -380,7 +380,7 @@ impl Tables {
         true
     }
 
-    fn is_owned(
+    pub(crate) fn is_owned(
         &self,
         head: &RecordHead<'_>,
         at: BodyLocation,

@@ -231,6 +231,12 @@ impl IncomingCheckpoint {
         Ok(Self { disk, manifest, dir, missing, receiving: None })
     }
 
+    /// Returns the number of the last erasure that the sender's files have been through, or 0.
+    #[must_use]
+    pub fn last_erasure(&self) -> u64 {
+        self.manifest.last_erasure
+    }
+
     /// Returns the offset at which the first incomplete file continues, and all incomplete files in the
     /// expected order.
     #[must_use]

@@ -38,7 +38,7 @@ use quorate_ids::{LogIndex, MemberId, Term};
 pub use error::{WalError, WalWriteFailure};
 pub use format::FORMAT_VERSION;
 pub use quorate_ids::MemberIdentity;
-pub use wal::{Wal, WalStats};
+pub use wal::{Wal, WalErasureStep, WalStats};
 
 /// The default size of a segment.
 pub const SEGMENT_SIZE_BYTES_DEFAULT: u64 = 8 << 20;

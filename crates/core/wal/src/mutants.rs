@@ -15,6 +15,8 @@ pub enum Mutant {
     IgnoreMisdirectedWrites,
     /// Recovery does not repair the last records from their tail copy.
     IgnoreTailCopies,
+    /// An erasure keeps used segments as spares.
+    EraseWithoutSpares,
 }
 
 quorate_ids::planting!();

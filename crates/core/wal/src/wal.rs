@@ -7,6 +7,8 @@
 //! - A released segment is not overwritten until the release is durable.
 //! - The tail buffer holds exactly the records of the active segment's last block.
 
+mod erasure;
+
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
@@ -15,10 +17,13 @@ use std::sync::Arc;
 use quorate_disk::{AlignedBuf, Disk};
 use quorate_ids::LogIndex;
 
+use self::erasure::ErasurePhase;
+pub use self::erasure::WalErasureStep;
 use crate::buffer::{TailBuffer, TailCopyPlacement};
 use crate::error::WalWriteFailure;
 use crate::files::{SegmentFile, UnfinishedSegment, WalDir};
 use crate::format::{self, RecordContent, RecordFrame, SEGMENT_HEADER_BYTES, SegmentHeader, framed_bytes};
+use crate::mutants::planted;
 use crate::recovery;
 use crate::state::WalState;
 use crate::{Config, MemberIdentity, RecoveredWal, SEGMENT_RESERVE_BYTES, WalError, WalPosition, WalRecord};
@@ -97,6 +102,7 @@ pub struct Wal {
     last_batch_is_proven: bool,
     next_number: u64,
     write_failure: Option<WalWriteFailure>,
+    erasure: Option<ErasurePhase>,
 }
 
 impl Wal {
@@ -231,6 +237,7 @@ impl Wal {
             last_batch_is_proven: parts.generation_is_durable,
             next_number: parts.next_number,
             write_failure: None,
+            erasure: None,
         };
         wal.queue_released_segments();
         wal
@@ -618,12 +625,15 @@ impl Wal {
         })
     }
 
-    /// Recycles the segments whose release has become durable.
+    /// Recycles the segments whose release has become durable, or deletes them during an erasure.
     fn free_released(&mut self) {
         let count = std::mem::take(&mut self.releases_pending_flush);
         for file in self.released.drain(..count) {
             // A file that cannot be deleted is harmless; the next start finds and deletes it.
-            let _ = self.dir.recycle(file, &mut self.spares);
+            let _ = match self.erasure {
+                Some(_) if !planted!(EraseWithoutSpares) => self.dir.remove(&file.path),
+                _ => self.dir.recycle(file, &mut self.spares),
+            };
         }
     }
 

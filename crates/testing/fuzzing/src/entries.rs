@@ -23,6 +23,7 @@ pub fn command(model: ModelId, bytes: &Bytes) -> bool {
         Command::Tree(command) => tree::encode(command),
         Command::Jobs(command) => jobs::encode(command),
         Command::Streams(command) => streams::encode(command),
+        Command::Erasure(command) => quorate_models::erasure::encode(command),
         Command::Staged(command) => staged::encode(command),
     };
     let encoded = encode(&command);

@@ -115,6 +115,13 @@ mod planted {
         ("forget-superseded", Mutant::Store(Store::ForgetSuperseded)),
         ("ignore-leaves", Mutant::Store(Store::IgnoreLeaves)),
         ("keep-rolled-back-changes", Mutant::Store(Store::KeepRolledBackChanges)),
+        ("ignore-grace-period", Mutant::Models(Models::IgnoreGracePeriod)),
+        ("erase-before-removals", Mutant::Models(Models::EraseBeforeRemovals)),
+        ("erase-without-rewrite", Mutant::Store(Store::EraseWithoutRewrite)),
+        ("erase-without-merge", Mutant::Store(Store::EraseWithoutMerge)),
+        ("erase-without-spares", Mutant::Log(Log::EraseWithoutSpares)),
+        ("erase-without-wal", Mutant::Member(Member::EraseWithoutWal)),
+        ("erase-without-snapshots", Mutant::Member(Member::EraseWithoutSnapshots)),
         ("reject-before-loading", Mutant::Models(Models::RejectBeforeLoading)),
     ];
 }
@@ -217,7 +224,15 @@ impl Mutant {
                         | Member::CommitBeforeEntries
                         | Member::ForgetForceNewCluster
                         | Member::LeaveAtOnce
-                ) | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
+                        | Member::EraseWithoutWal
+                        | Member::EraseWithoutSnapshots
+                ) | Self::Log(quorate_wal::mutants::Mutant::EraseWithoutSpares)
+                    | Self::Models(quorate_models::mutants::Mutant::EraseBeforeRemovals)
+                    | Self::Store(
+                        quorate_store::mutants::Mutant::EraseWithoutRewrite
+                            | quorate_store::mutants::Mutant::EraseWithoutMerge
+                    )
+                    | Self::Consensus(quorate_consensus::mutants::Mutant::IgnoreKnownCommit)
                     | Self::Models(quorate_models::mutants::Mutant::CountEmptyTables)
                     | Self::Models(quorate_models::mutants::Mutant::ProgressBeforeStart)
                     | Self::Models(quorate_models::mutants::Mutant::RejectBeforeLoading)

@@ -307,6 +307,10 @@ impl Config {
                 query_expiry: projections.query_expiry,
                 ..eventstore::ProjectionsConfig::with_current_exe()
             }),
+            scavenge: eventstore::ScavengeConfig {
+                grace_period: settings.scavenge.automatic.then_some(settings.scavenge.grace_period),
+                history_max_age: settings.scavenge.history_max_age,
+            },
             stop: Arc::clone(stop),
             ..eventstore::Config::default()
         }

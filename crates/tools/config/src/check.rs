@@ -382,6 +382,8 @@ impl Checker<'_> {
             ("etcd2.read_timeout", etcd2.read_timeout.is_zero()),
             ("eventstore.max_event_size", eventstore.max_event_size.0 == 0),
             ("eventstore.max_append_size", eventstore.max_append_size.0 == 0),
+            ("eventstore.scavenge.grace_period", eventstore.scavenge.grace_period.is_zero()),
+            ("eventstore.scavenge.history_max_age", eventstore.scavenge.history_max_age.is_zero()),
             ("eventstore.gossip.cluster_size", eventstore.gossip.cluster_size == 0),
             ("eventstore.gossip.interval", eventstore.gossip.interval.is_zero()),
         ] {

@@ -336,7 +336,18 @@ sections! {
         /// The initial password of the user `ops`. Required with `admin_password`.
         ops_password: Option<Secret>,
         projections: Projections,
+        scavenge: Scavenge,
         gossip: Gossip,
+    }
+
+    /// Scavenges, which erase deleted, truncated and expired events. The leader's settings apply.
+    Scavenge {
+        /// Scavenge events after `grace_period`. If false, they stay until an operator starts a scavenge.
+        automatic: bool = true,
+        /// How long such events stay in `$all`, and can be restored by correcting the stream's metadata.
+        grace_period: Duration = Duration::from_secs(7 * 86_400),
+        /// The maximum age of the events in the `$scavenges` streams.
+        history_max_age: Duration = Duration::from_secs(30 * 86_400),
     }
 
     /// Event Store projections.

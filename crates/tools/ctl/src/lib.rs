@@ -98,7 +98,7 @@ enum Command {
     /// Manage roles and their permissions.
     #[command(subcommand)]
     Role(users::RoleCommand),
-    /// Defragment members; Quorate members do not need this.
+    /// Erase compacted values from the disks of the members.
     Defrag(maintenance::DefragArgs),
     /// Print the emulated etcdctl and API versions, and the Quorate version.
     Version,

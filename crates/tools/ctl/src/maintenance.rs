@@ -1,4 +1,4 @@
-//! The `ctl alarm` and `ctl defrag` commands. Quorate members do not need defragmentation.
+//! The `ctl alarm` and `ctl defrag` commands.
 
 use clap::{Args, Subcommand};
 use quorate::client::{Alarm as AlarmKind, AlarmMember, AlarmResponse, Client};
@@ -72,10 +72,10 @@ fn print(response: &AlarmResponse, out: &mut Printer) -> anyhow::Result<()> {
     }
 }
 
-/// Defragment members; Quorate members do not need this.
+/// Erase compacted values from the disks of the members.
 ///
-/// A Quorate member reclaims space automatically while serving, so it responds immediately without doing
-/// anything.
+/// Quorate reclaims space automatically, so this is needed only to make sure that the values are gone. One
+/// request covers all members, and they keep serving.
 #[derive(Debug, Args)]
 pub struct DefragArgs {
     #[command(flatten)]
@@ -95,8 +95,6 @@ impl DefragArgs {
         let action = |endpoint: &str| format!("defragment etcd member[{endpoint}]");
         self.all
             .query_and_print(client, action, async |endpoint| client.defragment(endpoint).await, print)
-            .await?;
-        eprintln!("(Quorate members reclaim space automatically, so this has no effect on them.)");
-        Ok(())
+            .await
     }
 }

@@ -218,12 +218,18 @@ impl RequestMetrics {
         self.health_checks.with_label_values(&[endpoint, check, status]).inc();
     }
 
-    pub fn measure_defragment<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub async fn measure_defragment<T>(&self, work: impl Future<Output = T>) -> T {
+        /// Ends the count of a call, also if its client cancels it.
+        struct InFlight<'a>(&'a IntGauge);
+        impl Drop for InFlight<'_> {
+            fn drop(&mut self) {
+                self.0.dec();
+            }
+        }
         self.defragmenting.inc();
-        let started_at = Instant::now();
-        let result = work();
+        let (_in_flight, started_at) = (InFlight(&self.defragmenting), Instant::now());
+        let result = work.await;
         self.defragment_seconds.observe(started_at.elapsed().as_secs_f64());
-        self.defragmenting.dec();
         result
     }
 }

@@ -91,6 +91,8 @@ pub struct Settings {
     pub accounts: Option<InitialAccounts>,
     /// Whether unauthenticated clients may read and write ordinary streams.
     pub anonymous_streams: bool,
+    /// When deleted events are scavenged automatically, and how long the history of scavenges is kept.
+    pub scavenge: crate::ScavengeConfig,
     /// The projection settings. With `None`, this node neither runs projections nor serves their API.
     pub projections: Option<ProjectionsConfig>,
     /// Notified when an operator requests a shutdown through the API. The program that runs the node must
@@ -225,6 +227,7 @@ impl Settings {
             certificates: None,
             accounts: None,
             anonymous_streams: false,
+            scavenge: crate::ScavengeConfig::default(),
             projections: None,
             stop: Arc::default(),
         }
@@ -331,6 +334,7 @@ impl Settings {
             requires_auth: self.accounts.is_some(),
             has_tls: self.certificates.is_some(),
             anonymous_streams: self.anonymous_streams,
+            scavenge: self.scavenge,
             projections: self.projections.clone(),
             stop: Arc::clone(&self.stop),
             ..crate::Config::default()

@@ -451,6 +451,7 @@ impl OptionValues {
             accounts,
             anonymous_streams: self.bool("AllowAnonymousStreamAccess"),
             projections: self.projections()?,
+            scavenge: crate::ScavengeConfig::default(),
             stop: Arc::default(),
             traces: None,
         };

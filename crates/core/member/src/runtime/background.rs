@@ -19,6 +19,9 @@ use super::threads::{BACKGROUND_PAUSE, BACKGROUND_STEP_PAUSE, SPACE_RETRY_PAUSE,
 /// The interval between checks for background work while there are no writes.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The interval at which an erasure checks whether it can continue.
+const ERASURE_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// A pacer that limits background writes to a steady rate.
 pub struct RateLimitedPacer {
     context: Arc<ThreadContext>,
@@ -148,6 +151,8 @@ pub fn run_checkpoints(context: &Arc<ThreadContext>, mut stage: CheckpointStage)
             SPACE_RETRY_PAUSE
         } else if has_more_work {
             BACKGROUND_STEP_PAUSE
+        } else if stage.is_erasing() {
+            ERASURE_POLL_INTERVAL
         } else if is_idle && stage.has_space() {
             IDLE_POLL_INTERVAL
         } else {

@@ -185,6 +185,8 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
     loop {
         let timeout = if writer.is_stuck() {
             SPACE_RETRY_PAUSE
+        } else if writer.has_erasure_work() {
+            BACKGROUND_STEP_PAUSE
         } else if writer.has_unprotected_batch() {
             UNPROTECTED_MARK_DELAY
         } else if writer.is_idle() {
@@ -214,6 +216,9 @@ pub fn run_writer(context: &Arc<ThreadContext>, mut writer: LogWriter) {
             context.apply.wake_if_urgent();
         } else {
             context.apply_inline();
+        }
+        if let Some(report) = writer.advance_erasure() {
+            context.shared.log.inbox.force_push(report);
         }
     }
 }

@@ -124,6 +124,10 @@ impl Model for Jobs {
         step
     }
 
+    fn has_pending_removals(tables: &Tables, through: quorate_ids::LogIndex) -> bool {
+        super::tasks::has_tasks_through(tables, through)
+    }
+
     fn publish(&mut self, _: &JobsResult, feed: &Feed) -> bool {
         if !self.events.is_empty() {
             feed.push(self.events.drain(..).map(Arc::new));

@@ -99,6 +99,12 @@ pub fn unfinished_removals(tables: &Tables, colony: ObjectNumber, data: RemovedD
     indexes
 }
 
+/// Returns whether a task is unfinished that a command up to `through` may have started.
+pub(super) fn has_tasks_through(tables: &Tables, through: LogIndex) -> bool {
+    tables.count(JOBS_TASKS, b"", Some(&through.0.to_be_bytes())) > 0
+        || TaskCause::REMOVED_COLONY.is_pending(tables)
+}
+
 /// A task and its progress.
 ///
 /// The tasks of a group run in the order of these variants. A task starts only tasks of earlier variants, so

@@ -292,6 +292,11 @@ impl Model for Staged {
         })
     }
 
+    /// A blob may hold a copy of removed data, from an attempt that its client has given up.
+    fn has_pending_removals(tables: &Tables, through: LogIndex) -> bool {
+        tables.count(STAGED, b"", Some(&blob_key(through))) > 0
+    }
+
     fn publish(&mut self, _: &StagedResult, (): &()) -> bool {
         false
     }

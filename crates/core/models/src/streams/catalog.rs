@@ -25,6 +25,22 @@ const KEY_PREFIX_BYTES: usize = 40;
 /// The maximum number of leaves that a command requests at a time.
 pub(super) const LEAVES_PER_REQUEST_MAX: usize = 256;
 
+/// The prefixes of the streams in which the server keeps the state of projections and persistent subscriptions,
+/// and the history of scavenges.
+const BOOKKEEPING_PREFIXES: [&[u8]; 3] = [b"$projections-$", b"$persistentsubscription-", b"$scavenges"];
+/// The keys of [`STREAMS_RECLAIMABLE`] below this one belong to bookkeeping streams.
+pub(super) const FIRST_CLIENT_STREAM: &[u8] = &[1];
+
+/// Returns whether this is one of the server's own streams, whose unreadable events need no grace period.
+pub(super) fn is_bookkeeping(name: &[u8]) -> bool {
+    BOOKKEEPING_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Returns the key of a stream in [`STREAMS_RECLAIMABLE`].
+pub(super) fn reclaimable_key(name: &[u8]) -> Vec<u8> {
+    [&[u8::from(!is_bookkeeping(name))], &stream_key(name)[..]].concat()
+}
+
 /// Returns the key under which a stream is stored. A short name is its own key, so that streams with similar
 /// names share leaves.
 #[must_use]
@@ -43,6 +59,7 @@ fn name_suffix(name: &[u8]) -> &[u8] {
 
 /// Returns the name of the stream that a row of [`STREAMS_RECLAIMABLE`] stands for.
 pub(super) fn reclaimable_name(key: &[u8], suffix: &[u8]) -> Bytes {
+    let key = &key[1..];
     let prefix = if suffix.is_empty() { key } else { &key[..KEY_PREFIX_BYTES] };
     [prefix, suffix].concat().into()
 }
@@ -59,7 +76,7 @@ pub(super) fn put_stream(tables: &mut Tables, name: &[u8], old: Option<&StreamRo
     let listing = |row: &StreamRow| row.is_reclaimable().then(|| name_suffix(name));
     let (was_listed, is_listed) = (old.and_then(listing), listing(new));
     if was_listed != is_listed {
-        tables.replace(STREAMS_RECLAIMABLE, &key, was_listed, is_listed);
+        tables.replace(STREAMS_RECLAIMABLE, &reclaimable_key(name), was_listed, is_listed);
     }
 }
 

@@ -8,7 +8,7 @@ use super::command::{
     AppendCommand, BOOKMARK_BYTES_MAX, Command, EVENTS_PER_APPEND_MAX, ExpectedState, ImportedEvent,
     LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits, StreamWrite, StreamsImport,
 };
-use super::{EventChunk, UploadCommand};
+use super::{EventChunk, SCAVENGE_NODE_BYTES_MAX, ScavengeCommand, UploadCommand};
 use crate::Authorization;
 use crate::encoding::{self, FieldError, put_bytes, put_optional};
 
@@ -22,7 +22,9 @@ const IMPORT: u8 = 6;
 const UPLOAD: u8 = 7;
 const UPLOAD_CHUNKS: u8 = 8;
 const UPLOAD_APPEND: u8 = 9;
-pub(super) const UPLOAD_EXPIRE: u8 = 10;
+const UPLOAD_EXPIRE: u8 = 10;
+/// All scavenge commands, encoded with postcard.
+pub(super) const SCAVENGE: u8 = 11;
 const VERSION: u8 = 1;
 /// The maximum length of any list in a command, such as the streams written or checked, or an event's virtual
 /// streams.
@@ -44,6 +46,8 @@ pub enum DecodeError {
     InvalidValue { what: &'static str, value: u64 },
     #[error("a persistent subscription command is malformed")]
     MalformedSubscription,
+    #[error("a scavenge command is malformed")]
+    MalformedScavenge,
 }
 
 impl From<FieldError> for DecodeError {
@@ -162,6 +166,10 @@ pub fn encode(command: &Command) -> Bytes {
         }
         Command::Subscription(command) => {
             let encoded = postcard::to_extend(command, vec![SUBSCRIPTION, VERSION]);
+            out = encoded.expect("the model's types are serializable");
+        }
+        Command::Scavenge(command) => {
+            let encoded = postcard::to_extend(command, vec![SCAVENGE, VERSION]);
             out = encoded.expect("the model's types are serializable");
         }
         Command::Reclaim { term, from } => {
@@ -318,6 +326,19 @@ fn read_metadata_for(input: &mut Input<'_>) -> Result<Option<LimitsUpdate>, Deco
     })
 }
 
+fn scavenge(fields: &[u8]) -> Result<ScavengeCommand, DecodeError> {
+    match postcard::take_from_bytes(fields) {
+        Ok((ScavengeCommand::Start { request, .. }, _)) if request.node.len() > SCAVENGE_NODE_BYTES_MAX => {
+            Err(DecodeError::InvalidValue {
+                what: "the length of an address",
+                value: request.node.len() as u64,
+            })
+        }
+        Ok((command, [])) => Ok(command),
+        _ => Err(DecodeError::MalformedScavenge),
+    }
+}
+
 /// Decodes a command. Long fields are slices of `bytes`.
 pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
     let mut input = Input::new(bytes);
@@ -334,6 +355,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
                 _ => Err(DecodeError::MalformedSubscription),
             };
         }
+        (SCAVENGE, VERSION) => return scavenge(&bytes[2..]).map(Command::Scavenge),
         (RECLAIM, VERSION) => {
             let term = Term(input.varint("a term")?);
             Command::Reclaim { term, from: input.bounded_slice(NAME_BYTES_MAX, "a stream's name")? }

@@ -5,7 +5,7 @@ use quorate_ids::Term;
 use serde::{Deserialize, Serialize};
 
 use super::subscriptions::{SubscriptionCommand, SubscriptionResult};
-use super::{UploadCommand, UploadResult};
+use super::{ScavengeCommand, ScavengeResult, UploadCommand, UploadResult};
 use crate::{AuthRevision, Authorization};
 
 /// The maximum length of a stream name.
@@ -31,12 +31,13 @@ pub enum Command {
         event: NewEvent,
     },
     Subscription(SubscriptionCommand),
-    /// Frees the space of unreadable events, in streams starting at the key `from`. The leader of `term`
-    /// proposed it, and it has no effect if committed in a later term.
+    /// Frees the space of unreadable events, in the bookkeeping streams starting at the key `from`. The leader
+    /// of `term` proposed it, and it has no effect if committed in a later term.
     Reclaim {
         term: Term,
         from: Bytes,
     },
+    Scavenge(ScavengeCommand),
     Import(StreamsImport),
     Upload(UploadCommand),
     /// A command issued on behalf of an authenticated user.
@@ -203,6 +204,7 @@ pub enum StreamsResult {
     },
     Subscription(SubscriptionResult),
     Upload(UploadResult),
+    Scavenge(ScavengeResult),
     /// The result of a reclaim command. `events` is the number of events whose content was freed.
     Reclaimed {
         /// The key of the stream at which to continue, or `None` if all streams have been visited.

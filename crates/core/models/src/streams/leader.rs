@@ -1,13 +1,12 @@
 //! The leader-only state of the streams model. It proposes the expiry of consumers and uploads, and the
-//! reclamation of space.
+//! reclamation of space in bookkeeping streams.
 
 use bytes::Bytes;
 use quorate_ids::{ClusterTime, Monotonic, RequestOrigin, Term, WallTime};
 use quorate_store::Store;
 
-use super::reclaim::ReclaimSweep;
+use super::reclaim::{ReclaimSweep, has_reclaimable_bookkeeping};
 use super::subscriptions::SubscriptionCommand;
-use super::tables::STREAMS_RECLAIMABLE;
 use super::{Command, Streams, StreamsResult, UploadCommand, encode};
 use crate::expiry_clock::ExpiryClock;
 use crate::{LeaderState, NoQuery};
@@ -29,7 +28,7 @@ impl LeaderState<Streams> for StreamsLeaderState {
     fn on_log_applied(&mut self, store: &Store, time: ClusterTime, now: Monotonic) {
         if self.sweep.next_deadline().is_none()
             && !std::mem::replace(&mut self.is_reclaimable_checked, true)
-            && store.read().len(STREAMS_RECLAIMABLE) > 0
+            && has_reclaimable_bookkeeping(&store.read())
         {
             self.sweep.request_sweep(now);
         }

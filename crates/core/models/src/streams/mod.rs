@@ -9,7 +9,7 @@
 //! Persistent subscriptions, which share a stream among competing consumers, are in [`subscriptions`].
 //!
 //! `command` defines the commands, `append` validates and applies appends, `query` implements reads, and
-//! `reclaim` frees space. `docs/formats/streams.md` specifies the encoding. Invariants:
+//! `reclaim` and `scavenge` free space. `docs/formats/streams.md` specifies the encoding. Invariants:
 //!
 //! - A command is fully validated before it changes anything. It writes to all of its streams or to none.
 //! - Positions and revisions have no gaps other than imported ones, and are never reused, even after
@@ -26,6 +26,7 @@ mod model;
 mod query;
 mod reclaim;
 mod rows;
+mod scavenge;
 pub mod subscriptions;
 pub mod tables;
 mod uploads;
@@ -43,10 +44,15 @@ pub use command::{
 pub use index::revision_at_position;
 pub use model::Streams;
 pub use query::{
-    EventBody, EventPage, StoredEvent, event, last_position, missing_event_leaves, read_all, read_stream,
+    EventBody, EventPage, StoredEvent, event, last_position, missing_event_leaves, position_at, read_all,
+    read_stream,
 };
 pub use reclaim::{EVENTS_PER_COMMAND, STREAMS_PER_COMMAND};
 pub use rows::{EventRow, StreamRow};
+pub use scavenge::{
+    EndedScavenge, RunningScavenge, SCAVENGE_NODE_BYTES_MAX, ScavengeCommand, ScavengeId, ScavengeOutcome,
+    ScavengePhase, ScavengeRequest, ScavengeResult, ScavengeScope, ScavengeState, scavenge_state,
+};
 pub use uploads::{CHUNKS_PER_UPLOAD_MAX, EventChunk, UploadCommand, UploadResult};
 
 /// The number of most recent events, across all streams, whose duplicates are detected by ID regardless of

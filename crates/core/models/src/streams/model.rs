@@ -6,10 +6,11 @@ use quorate_store::Tables;
 
 use super::append::{AppendProgress, Appender};
 use super::catalog::MissingLeaves;
-use super::codec::{APPEND, AUTHORIZED, DecodeError, UPLOAD_EXPIRE, decode};
+use super::codec::{APPEND, AUTHORIZED, DecodeError, SCAVENGE, decode};
 use super::command::{Command, StreamsResult};
 use super::leader::StreamsLeaderState;
-use super::reclaim::{ReclaimSearch, reclaim};
+use super::reclaim::{ReclaimPolicy, ReclaimSearch, ReclaimedBatch, reclaim};
+use super::scavenge;
 use super::subscriptions::{SubscriptionContext, SubscriptionDeadlines};
 use super::tables;
 use super::uploads::{OpenUploads, UploadCommand};
@@ -42,7 +43,7 @@ impl Model for Streams {
     const COMMAND_KINDS: &'static [CommandKind] = &[CommandKind {
         model: Self::ID,
         first: APPEND,
-        last: UPLOAD_EXPIRE,
+        last: SCAVENGE,
         version: 1,
         since: FeatureVersion::BASE,
     }];
@@ -76,7 +77,7 @@ impl Model for Streams {
     fn needs_disk_space(command: &Command) -> bool {
         match command.without_auth() {
             Command::Subscription(command) => command.needs_disk_space(),
-            Command::Reclaim { .. } | Command::Upload(UploadCommand::Expire) => false,
+            Command::Reclaim { .. } | Command::Scavenge(_) | Command::Upload(UploadCommand::Expire) => false,
             _ => true,
         }
     }
@@ -127,6 +128,11 @@ impl Model for Streams {
         !matches!(command.without_auth(), Command::Subscription(_))
     }
 
+    /// An open upload may hold a copy of removed events, from an attempt that its client has given up.
+    fn has_pending_removals(tables: &Tables, through: LogIndex) -> bool {
+        tables.count(tables::UPLOADS, b"", Some(&through.0.to_be_bytes())) > 0
+    }
+
     fn publish(&mut self, _: &StreamsResult, (): &()) -> bool {
         false
     }
@@ -153,7 +159,12 @@ impl Streams {
             Command::Upload(upload) => self.uploads.apply(tables, upload, timestamps, progress),
             Command::Import(import) => Appender::new(tables, timestamps, &mut progress.loaded).import(import),
             Command::Reclaim { term, from } if *term == timestamps.term => {
-                Ok(reclaim(tables, from, timestamps, search)?)
+                let ReclaimedBatch { next, events, expires, .. } =
+                    reclaim(tables, from, ReclaimPolicy::Bookkeeping, timestamps, search)?;
+                Ok(StreamsResult::Reclaimed { next, events, expires })
+            }
+            Command::Scavenge(command) => {
+                Ok(StreamsResult::Scavenge(scavenge::apply(tables, command, timestamps, search)?))
             }
             Command::Reclaim { .. } => Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: false }),
             Command::Authorized { .. } => unreachable!("an authorized command never wraps another one"),

@@ -94,6 +94,12 @@ pub fn event(tables: &Tables, position: u64) -> Result<Option<StoredEvent>, Miss
     Ok(event_with_body(tables, position)?.filter(|event| event.row.retention != Retention::ReducedToName))
 }
 
+/// Returns the position of the event that has a revision in a stream or virtual stream, even if it was
+/// reclaimed.
+pub fn position_at(tables: &Tables, stream: &StreamRow, revision: u64) -> Result<Option<u64>, MissingLeaf> {
+    Ok(index::lookup(tables, stream, revision..revision.saturating_add(1))?.pop().map(|entry| entry.position))
+}
+
 /// Returns the revisions that a read of `max` events covers, except those that are known to be reclaimed.
 fn revisions_to_read(stream: &StreamRow, revision: u64, max: u64, backwards: bool) -> Range<u64> {
     if revision >= stream.count {

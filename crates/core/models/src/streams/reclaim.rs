@@ -2,9 +2,10 @@
 //! its maximum count or age.
 //!
 //! Only an event's content is freed. Its row and its index entry remain, because they are needed to detect
-//! duplicate appends. An event in a virtual stream also keeps its stream's name, so that its link
-//! remains. The leader proposes one command per batch of streams and events, with pauses, until it has visited
-//! all streams in [`STREAMS_RECLAIMABLE`]. The other streams cost a sweep nothing.
+//! duplicate appends. An event in a virtual stream also keeps its stream's name, so that its link remains.
+//! Each command handles one batch of the streams in [`STREAMS_RECLAIMABLE`]; the other streams cost nothing.
+//! The leader sweeps the server's own bookkeeping streams continually. All others wait for a
+//! [scavenge](super::scavenge).
 //!
 //! Invariant: a reclaimed event never becomes readable again, whatever the stream's metadata is later changed
 //! to.
@@ -17,11 +18,13 @@ use quorate_ids::{Monotonic, Term};
 use quorate_store::{MissingLeaf, RecordOwners, Tables};
 
 use super::append::{body_prefix, encode_row};
-use super::catalog::{put_stream, reclaimable_name, stream, stream_key};
+use super::catalog::{
+    FIRST_CLIENT_STREAM, is_bookkeeping, put_stream, reclaimable_key, reclaimable_name, stream,
+};
 use super::command::{Command, StreamsResult};
 use super::index;
 use super::query::{StoredEvent, event_row, read_stream};
-use super::rows::{Retention, StreamRow};
+use super::rows::{HiddenEvents, Retention, StreamRow};
 use super::tables::{EVENTS, STREAMS_RECLAIMABLE};
 use super::uploads::{UploadCommand, remove_chunks};
 use crate::EntryTimestamps;
@@ -34,12 +37,43 @@ pub const EVENTS_PER_COMMAND: u64 = 64;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
+/// Selects which unreadable events are reclaimed.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ReclaimPolicy {
+    /// Those of bookkeeping streams.
+    Bookkeeping,
+    All,
+    /// Those whose grace period has ended. It begins for the others.
+    AfterGrace(GracePeriod),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GracePeriod {
+    pub secs: u64,
+    /// The position from which on events are kept even after the period.
+    pub keep_from: u64,
+}
+
 /// The revisions of one stream that are to be reclaimed.
 #[derive(Debug)]
 struct ReclaimRange {
     stream: Bytes,
     row: StreamRow,
     revisions: Range<u64>,
+    /// The new value of [`StreamRow::in_grace`].
+    in_grace: Option<HiddenEvents>,
+}
+
+/// The outcome of one command.
+#[derive(Debug, Default)]
+pub(super) struct ReclaimedBatch {
+    /// The key at which to continue, or `None` if all streams have been visited.
+    pub next: Option<Bytes>,
+    pub events: u64,
+    /// The highest position of an event that was reclaimed, or kept only because of [`GracePeriod::keep_from`].
+    pub newest_position: u64,
+    /// Whether any visited stream has limits under which more events will expire.
+    pub expires: bool,
 }
 
 /// The progress of a command's search for events to reclaim. It holds no disk locations, because those can
@@ -49,17 +83,19 @@ pub(super) struct ReclaimSearch {
     /// The names of the streams that have yet to be examined.
     candidates: VecDeque<Bytes>,
     ranges: Vec<ReclaimRange>,
-    events: u64,
-    expires: bool,
-    next: Option<Bytes>,
+    batch: ReclaimedBatch,
 }
 
 impl ReclaimSearch {
-    fn begin(tables: &Tables, from: &[u8]) -> Result<Self, MissingLeaf> {
+    fn begin(tables: &Tables, from: &[u8], policy: ReclaimPolicy) -> Result<Self, MissingLeaf> {
         let mut search = Self::default();
-        tables.walk(STREAMS_RECLAIMABLE, (from, None), false, &mut |key, entry| {
+        let end = matches!(policy, ReclaimPolicy::Bookkeeping).then_some(FIRST_CLIENT_STREAM);
+        if end.is_some_and(|end| from >= end) {
+            return Ok(search);
+        }
+        tables.walk(STREAMS_RECLAIMABLE, (from, end), false, &mut |key, entry| {
             if search.candidates.len() == STREAMS_PER_COMMAND {
-                search.next = Some(Bytes::copy_from_slice(key));
+                search.batch.next = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
             search.candidates.push_back(reclaimable_name(key, entry.row));
@@ -68,24 +104,70 @@ impl ReclaimSearch {
         Ok(search)
     }
 
-    fn advance(&mut self, tables: &Tables, timestamps: &EntryTimestamps) -> Result<(), MissingLeaf> {
-        while let Some(name) = self.candidates.front() {
-            let row = stream(tables, name)?.expect("a reclaimable stream has a row");
-            self.expires |= row.limits.expires_events();
-            let from = row.reclaimed_before;
-            let end_revision = hidden_until(tables, &row, EVENTS_PER_COMMAND - self.events, timestamps)?;
-            if end_revision > from {
-                self.ranges.push(ReclaimRange { stream: name.clone(), row, revisions: from..end_revision });
-                self.events += end_revision - from;
+    fn advance(&mut self, tables: &Tables, policy: ReclaimPolicy, now: u64) -> Result<(), MissingLeaf> {
+        while let Some(name) = self.candidates.front().cloned() {
+            let row = stream(tables, &name)?.expect("a reclaimable stream has a row");
+            self.batch.expires |= row.limits.expires_events();
+            let range = self.select(tables, name.clone(), row, policy, now)?;
+            self.batch.events += range.revisions.end - range.revisions.start;
+            if !range.revisions.is_empty() || range.in_grace != range.row.in_grace {
+                self.ranges.push(range);
             }
-            if self.events == EVENTS_PER_COMMAND {
-                self.next = Some(Bytes::copy_from_slice(&stream_key(name)));
+            if self.batch.events == EVENTS_PER_COMMAND {
+                self.batch.next = Some(reclaimable_key(&name).into());
                 self.candidates.clear();
             }
             self.candidates.pop_front();
         }
         Ok(())
     }
+
+    /// Decides what to reclaim in one stream.
+    fn select(
+        &mut self,
+        tables: &Tables,
+        stream: Bytes,
+        row: StreamRow,
+        policy: ReclaimPolicy,
+        now: u64,
+    ) -> Result<ReclaimRange, MissingLeaf> {
+        let (from, events_max) = (row.reclaimed_before, EVENTS_PER_COMMAND - self.batch.events);
+        let (hidden, keep_from) = match policy {
+            ReclaimPolicy::AfterGrace(grace) if !planted!(IgnoreGracePeriod) => {
+                let nanos = grace.secs.saturating_mul(NANOS_PER_SECOND);
+                (row.in_grace.filter(|hidden| hidden.at.saturating_add(nanos) <= now), grace.keep_from)
+            }
+            _ => (Some(row.hidden_events(now)), u64::MAX),
+        };
+        let due_end = hidden.map_or(Ok(from), |hidden| hidden_until(tables, &row, hidden, events_max))?;
+        let due = index::lookup(tables, &row, from..due_end)?;
+        let end = due.iter().find(|entry| entry.position >= keep_from).map_or(due_end, |kept| kept.revision);
+        let newest_position = due.last().map_or(0, |entry| entry.position);
+        self.batch.newest_position = self.batch.newest_position.max(newest_position);
+        let is_period_over = hidden.is_some() && end == due_end && end - from < events_max;
+        let in_grace = match policy {
+            ReclaimPolicy::AfterGrace(_) if is_period_over || row.in_grace.is_none() => {
+                Some(row.hidden_events(now))
+            }
+            _ => row.in_grace,
+        };
+        Ok(ReclaimRange { stream, row, revisions: from..end, in_grace })
+    }
+}
+
+/// Returns whether an import is in progress. Nothing may be reclaimed during one.
+pub(super) fn is_importing(tables: &Tables, timestamps: &EntryTimestamps) -> bool {
+    timestamps.wall_time.0 < super::import_progress(tables).awaited_until
+}
+
+/// Returns whether a bookkeeping stream may have events to reclaim.
+pub(super) fn has_reclaimable_bookkeeping(tables: &Tables) -> bool {
+    let mut is_found = false;
+    let walked = tables.walk(STREAMS_RECLAIMABLE, (b"", Some(FIRST_CLIENT_STREAM)), false, &mut |_, _| {
+        is_found = true;
+        ControlFlow::Break(())
+    });
+    is_found || walked.is_err()
 }
 
 /// Reclaims events in the streams starting at the key `from`. If a leaf must be loaded first, nothing is
@@ -93,17 +175,18 @@ impl ReclaimSearch {
 pub(super) fn reclaim(
     tables: &mut Tables,
     from: &[u8],
+    policy: ReclaimPolicy,
     timestamps: &EntryTimestamps,
     search: &mut Option<ReclaimSearch>,
-) -> Result<StreamsResult, MissingLeaf> {
-    if timestamps.wall_time.0 < super::import_progress(tables).awaited_until {
-        return Ok(StreamsResult::Reclaimed { next: None, events: 0, expires: true });
+) -> Result<ReclaimedBatch, MissingLeaf> {
+    if is_importing(tables, timestamps) {
+        return Ok(ReclaimedBatch { expires: true, ..ReclaimedBatch::default() });
     }
     let search = match search {
         Some(search) => search,
-        None => search.insert(ReclaimSearch::begin(tables, from)?),
+        None => search.insert(ReclaimSearch::begin(tables, from, policy)?),
     };
-    search.advance(tables, timestamps)?;
+    search.advance(tables, policy, timestamps.wall_time.0)?;
     let events_of = |ReclaimRange { row, revisions, .. }: &ReclaimRange| {
         read_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
     };
@@ -113,26 +196,27 @@ pub(super) fn reclaim(
         .drain(..)
         .zip(events_by_range)
         .for_each(|(range, events)| reclaim_events(tables, range, events));
-    Ok(StreamsResult::Reclaimed { next: search.next.take(), events: search.events, expires: search.expires })
+    Ok(std::mem::take(&mut search.batch))
 }
 
-/// Returns the first revision that is not reclaimed yet and is readable or beyond this command's event budget.
+/// Returns the first revision that is not reclaimed yet, and is not among `hidden` or is beyond this command's
+/// event budget.
 fn hidden_until(
     tables: &Tables,
     row: &StreamRow,
+    hidden: HiddenEvents,
     events_max: u64,
-    timestamps: &EntryTimestamps,
 ) -> Result<u64, MissingLeaf> {
     let from = row.reclaimed_before;
     let end = row.count.min(from + events_max);
-    let mut end_revision = (row.hidden_before() + u64::from(planted!(ReclaimTooMuch))).clamp(from, end);
-    let age = row.limits.max_age_secs.saturating_mul(NANOS_PER_SECOND);
+    let mut end_revision = (hidden.before + u64::from(planted!(ReclaimTooMuch))).clamp(from, end);
+    let age = hidden.max_age_secs.saturating_mul(NANOS_PER_SECOND);
     if age == 0 {
         return Ok(end_revision);
     }
     for entry in index::lookup(tables, row, end_revision..end)? {
         let Some(event) = event_row(tables, entry.position)? else { break };
-        if event.created.saturating_add(age) >= timestamps.wall_time.0 {
+        if event.created.saturating_add(age) >= hidden.at {
             break;
         }
         end_revision += 1;
@@ -141,7 +225,7 @@ fn hidden_until(
 }
 
 fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) {
-    let ReclaimRange { stream, row, revisions: Range { end: end_revision, .. } } = range;
+    let ReclaimRange { stream, row, revisions: Range { end: end_revision, .. }, in_grace } = range;
     for StoredEvent { position, row: mut event, body, .. } in events {
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {
@@ -155,14 +239,15 @@ fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEv
         tables.put(EVENTS, &key, &encode_row(&event), name);
         tables.retire(body);
     }
-    let mut updated = StreamRow { reclaimed_before: end_revision, ..row.clone() };
+    let mut updated = StreamRow { reclaimed_before: end_revision, in_grace, ..row.clone() };
     if !row.is_tombstoned {
         updated.limits.truncate_before = row.limits.truncate_before.max(end_revision);
     }
+    updated.narrow_grace();
     put_stream(tables, &stream, Some(&row), &updated);
 }
 
-/// The leader's schedule for reclaim commands.
+/// The leader's schedule for the commands that reclaim bookkeeping streams.
 #[derive(Debug, Default)]
 pub(super) struct ReclaimSweep {
     /// When the next command is due, or `None` if there is nothing to reclaim.
@@ -224,7 +309,9 @@ impl ReclaimSweep {
                     self.events += append.writes.iter().map(|write| write.events.len()).sum::<usize>();
                     self.bytes += append.record_bytes() as u64;
                 }
-                let changes_limits = append.writes.iter().any(|write| write.metadata_for.is_some());
+                let changes_limits = append.writes.iter().any(|write| {
+                    write.metadata_for.as_ref().is_some_and(|update| is_bookkeeping(&update.stream))
+                });
                 if changes_limits || self.events >= SWEEP_TRIGGER_EVENTS || self.bytes >= SWEEP_TRIGGER_BYTES
                 {
                     self.request_sweep(now);
@@ -235,9 +322,7 @@ impl ReclaimSweep {
             {
                 self.bytes += chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum::<u64>();
             }
-            (Command::Tombstone { .. } | Command::Import(_), StreamsResult::Done { .. }) => {
-                self.request_sweep(now)
-            }
+            (Command::Import(_), StreamsResult::Done { .. }) => self.request_sweep(now),
             (Command::Reclaim { term, .. }, StreamsResult::Reclaimed { next, expires, .. })
                 if *term == leader_term =>
             {

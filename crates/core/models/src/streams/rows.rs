@@ -33,6 +33,19 @@ pub struct StreamRow {
     /// Whether the stream is permanently deleted.
     pub is_tombstoned: bool,
     pub limits: StreamLimits,
+    /// The events whose grace period is running, after which an automatic scavenge reclaims them.
+    pub(super) in_grace: Option<HiddenEvents>,
+}
+
+/// The events of a stream that were unreadable at some time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct HiddenEvents {
+    /// That time, in nanoseconds since the Unix epoch.
+    pub at: u64,
+    /// They include those below this revision.
+    pub before: u64,
+    /// They include those that were older than this, unless it is 0.
+    pub max_age_secs: u64,
 }
 
 impl StreamRow {
@@ -45,6 +58,22 @@ impl StreamRow {
     /// Returns the revision below which no event is readable, ignoring the maximum age.
     pub(super) fn hidden_before(&self) -> u64 {
         if self.is_tombstoned { self.count } else { self.visible().start }
+    }
+
+    pub(super) fn hidden_events(&self, now: u64) -> HiddenEvents {
+        HiddenEvents { at: now, before: self.hidden_before(), max_age_secs: self.limits.max_age_secs }
+    }
+
+    /// Ends the grace period of the events that are readable again or reclaimed. Call it after a change of the
+    /// limits, so that hiding an event again gives it a whole new period.
+    pub(super) fn narrow_grace(&mut self) {
+        self.in_grace = self.in_grace.and_then(|earlier| {
+            let ages = [earlier.max_age_secs, self.limits.max_age_secs];
+            let max_age_secs = if ages.contains(&0) { 0 } else { ages[0].max(ages[1]) };
+            let before = earlier.before.min(self.hidden_before());
+            let is_empty = before <= self.reclaimed_before && (max_age_secs == 0 || !self.is_reclaimable());
+            (!is_empty).then_some(HiddenEvents { at: earlier.at, before, max_age_secs })
+        });
     }
 
     /// Returns whether the stream has events that can be reclaimed now, or once enough time has passed.

@@ -66,6 +66,10 @@ impl Model for Tree {
         self.apply(tables, command, timestamps, cursor)
     }
 
+    fn has_pending_removals(tables: &Tables, _: quorate_ids::LogIndex) -> bool {
+        tables.len(super::tables::TREE_ORPHANS) > 0
+    }
+
     fn publish(&mut self, result: &TreeResult, feed: &Feed) -> bool {
         let index_jumped = matches!(result, TreeResult::InitialIndexSet { .. } | TreeResult::Imported { .. });
         if index_jumped && feed.next() <= self.index() {

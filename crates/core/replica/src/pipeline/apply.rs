@@ -8,6 +8,7 @@
 //! - A checkpoint is taken between commands, so it represents exactly one applied index for all models.
 //! - A panic in a model is contained; see `pausing`.
 
+mod erasure;
 mod pausing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,6 +23,7 @@ use quorate_models::{
 };
 use quorate_store::{BodyError, BodyLocation, CheckpointMeta, Pin, Store, Tables};
 
+use self::erasure::ErasureWatch;
 use self::pausing::Containment;
 pub(crate) use self::pausing::PauseFiles;
 use super::counters::ApplyCounters;
@@ -138,6 +140,7 @@ pub struct ApplyStage {
     failed: bool,
     counters: ApplyCounters,
     containment: Containment,
+    erasures: ErasureWatch,
 }
 
 impl ApplyStage {
@@ -174,6 +177,7 @@ impl ApplyStage {
             failed: false,
             counters: ApplyCounters::default(),
             containment: Containment::default(),
+            erasures: ErasureWatch::default(),
         }
     }
 
@@ -205,7 +209,10 @@ impl ApplyStage {
     pub fn has_work(&self) -> bool {
         !self.failed
             && self.repair_wait.as_ref().is_none_or(|repair_wait| repair_wait.lost.is_some())
-            && (!self.queue.is_empty() || self.has_entry_to_apply() || self.has_containment_work())
+            && (!self.queue.is_empty()
+                || self.has_entry_to_apply()
+                || self.has_containment_work()
+                || self.has_erasure_work())
     }
 
     fn has_entry_to_apply(&self) -> bool {
@@ -358,6 +365,7 @@ impl ApplyStage {
         }
         self.drop_leader_state_if_paused();
         self.with_leader_state(|stage| stage.request_due_expiries(&mut out));
+        self.follow_erasures(&mut out);
         self.try_start_checkpoint(&mut out);
         self.report_memtable_pressure(&mut out);
         self.containment.take_outputs(&mut out);
@@ -608,6 +616,7 @@ impl ApplyStage {
         self.snapshot_meta.cluster_time = self.snapshot_meta.cluster_time.max(envelope.cluster_time);
         self.snapshot_meta.wall_time = self.snapshot_meta.wall_time.max(envelope.wall_time);
         if let (Some(command), Some(ProposalResult::Model(reply))) = (&command, &reply) {
+            self.erasures.is_current &= !matches!(reply, ModelReply::Erasure(_));
             self.counters.count(command, reply);
             self.counters.count_work(self.applied, &cursor.budget, reply);
             self.with_leader_state(|stage| {
@@ -749,6 +758,7 @@ impl ApplyStage {
             Err(reason) => return self.fail(format!("cannot install the snapshot: {reason}"), out),
         }
         self.models = Models::open(&self.store.read(), self.models.feeds());
+        self.erasures = ErasureWatch::default();
         self.applied = point.index;
         self.term = point.term;
         self.checkpointed = point.index;

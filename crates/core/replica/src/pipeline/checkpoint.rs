@@ -10,7 +10,8 @@ use std::sync::Arc;
 use quorate_consensus::Membership;
 use quorate_ids::LogIndex;
 use quorate_store::{
-    BodyLocation, FoldStep, MergeStep, PendingCheckpoint, RewriteStep, Store, StoreError, WritePacer,
+    BodyLocation, ErasureStep, FoldStep, MergeStep, PendingCheckpoint, RewriteStep, Store, StoreError,
+    WritePacer,
 };
 
 use super::containment::{FaultHook, Task, catch_panic};
@@ -32,6 +33,8 @@ const REWRITE_STEPS_TO_CATCH_UP: usize = 128;
 /// The number of fold steps in one step of background work. Folding writes the changed rows of a paged table
 /// into its leaves, and each leaf takes two steps.
 const FOLD_STEPS: usize = 128;
+/// The number of erasure steps in one step of background work.
+const ERASURE_STEPS: usize = 8;
 /// The bounds on the number of calls to [`CheckpointStage::retry`] that pass after a panic. Drivers call it
 /// five times per second.
 const PANIC_BACKOFF_RETRIES_MIN: u32 = 5;
@@ -224,7 +227,7 @@ impl CheckpointStage {
     }
 
     /// Performs a bounded amount of background work: merging runs, folding paged tables, rewriting segments,
-    /// rebuilding a corrupt index and deleting files. Returns true if more remains.
+    /// erasing, rebuilding a corrupt index and deleting files. Returns true if more remains.
     pub fn run_background_work(&mut self, pace: &mut dyn WritePacer, out: &mut Vec<StageOutput>) -> bool {
         let more = self.maintain_files(pace).unwrap_or_else(|error| {
             out.push(failure_output("background work on the store", &error));
@@ -242,6 +245,7 @@ impl CheckpointStage {
 
     fn maintain_files(&mut self, pace: &mut dyn WritePacer) -> Result<bool, StoreError> {
         self.refresh_space();
+        let erased = self.erase()?;
         let merged = self.merge(pace)? | (self.store.reindex_step()? == MergeStep::More);
         let folded = self.fold()?;
         let mut step = self.rewrite()?;
@@ -254,7 +258,27 @@ impl CheckpointStage {
         let rewritten = step == RewriteStep::More;
         self.store.collect_garbage()?;
         self.is_idle = !merged && !folded && !rewritten;
-        Ok(merged || folded || rewritten)
+        Ok(merged || folded || rewritten || erased)
+    }
+
+    /// Runs steps of the requested erasure, and returns true if it made progress.
+    fn erase(&mut self) -> Result<bool, StoreError> {
+        for steps in 0..ERASURE_STEPS {
+            match self.store.erasure_step() {
+                Ok(ErasureStep::More) => continue,
+                Ok(ErasureStep::Idle) | Err(StoreError::NoSpace { .. }) => {}
+                Ok(ErasureStep::Corrupt(leaf)) => self.corrupt_records.push(leaf.at),
+                Err(error) => return Err(error),
+            }
+            return Ok(steps > 0);
+        }
+        Ok(true)
+    }
+
+    /// Returns whether an erasure is in progress. It may be waiting for readers, which do not wake this stage.
+    #[must_use]
+    pub fn is_erasing(&self) -> bool {
+        self.store.is_erasing()
     }
 
     /// Runs fold steps, and returns true if more remain.

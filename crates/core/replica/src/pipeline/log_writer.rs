@@ -12,13 +12,13 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use quorate_consensus::{Entry, EntryKind};
 use quorate_ids::{LogIndex, MemberId, Term};
-use quorate_wal::{Wal, WalError, WalRecord};
+use quorate_wal::{Wal, WalErasureStep, WalError, WalRecord};
 
 use super::LogBatch;
 use super::reserve::{DiskReserve, retry_with_space};
 use crate::frame::DiskSpace;
 use crate::mutants::planted;
-use crate::pipeline::LogInput;
+use crate::pipeline::{ErasureInput, LogInput};
 
 /// The number of batches after which a failed preparation of the next segment is retried.
 const SPARE_RETRY_BATCHES: u32 = 64;
@@ -37,6 +37,10 @@ pub struct LogWriter {
     /// The number of batches since preparing the next segment failed, or `None` if it has not.
     batches_without_spare: Option<u32>,
     reported_space: DiskSpace,
+    /// The number of the last erasure that was begun.
+    erasure: u64,
+    /// Whether the last step of the erasure failed.
+    is_erasure_blocked: bool,
 }
 
 impl LogWriter {
@@ -50,6 +54,8 @@ impl LogWriter {
             reserve,
             batches_without_spare: None,
             reported_space: DiskSpace::Enough,
+            erasure: 0,
+            is_erasure_blocked: false,
         }
     }
 
@@ -63,6 +69,38 @@ impl LogWriter {
             self.reserve.space()
         };
         (std::mem::replace(&mut self.reported_space, space) != space).then_some(LogInput::LogSpace(space))
+    }
+
+    /// Returns whether [`Self::advance_erasure`] should be called again without delay.
+    #[must_use]
+    pub fn has_erasure_work(&self) -> bool {
+        self.wal.has_erasure_work() && self.stuck.is_none() && !self.is_erasure_blocked
+    }
+
+    /// Performs a short step of the erasure in progress, if there is one. Call it after each batch and after
+    /// idle work.
+    pub fn advance_erasure(&mut self) -> Option<LogInput> {
+        if !self.wal.has_erasure_work() || self.stuck.is_some() {
+            return None;
+        }
+        let step = retry_with_space(|| self.wal.erasure_step(), is_no_space, || self.reserve.release_chunk());
+        let (number, was_blocked) =
+            (self.erasure, std::mem::replace(&mut self.is_erasure_blocked, step.is_err()));
+        match step {
+            Ok(WalErasureStep::Pending) => None,
+            Ok(WalErasureStep::NeedsRelease { through }) => {
+                self.maintain_spare();
+                Some(LogInput::Erasure(ErasureInput::WalRotated { number, through }))
+            }
+            Ok(WalErasureStep::Done) => Some(LogInput::Erasure(ErasureInput::WalErased { number })),
+            Err(error @ WalError::Failed { .. }) => Some(LogInput::Failed { reason: error.to_string() }),
+            Err(error) => {
+                if !was_blocked {
+                    tracing::warn!(%error, "cannot replace the WAL's files for an erasure; retrying");
+                }
+                None
+            }
+        }
     }
 
     /// Returns the position of the end of the log, in bytes since its creation.
@@ -153,6 +191,10 @@ impl LogWriter {
         {
             Ok(()) => {
                 self.is_last_batch_marked = false;
+                if let Some(number) = batch.erasure {
+                    self.erasure = number;
+                    self.wal.begin_erasure();
+                }
                 self.maintain_spare();
                 let failed = if self.record_vote_change(&batch) { self.mark() } else { None };
                 failed.unwrap_or(LogInput::Written { number: batch.number })

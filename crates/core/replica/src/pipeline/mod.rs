@@ -82,7 +82,7 @@ pub use apply::{ApplyStage, CheckpointThresholds};
 pub use checkpoint::{CheckpointInput, CheckpointStage};
 pub use counters::{ApplyCounters, EntryWork};
 pub use divergence::COMPARE_EVERY;
-pub use log_loop::{LogLoop, LogLoopConfig, QueueLengths, envelope_of, skipped_by};
+pub use log_loop::{ErasureInput, LogLoop, LogLoopConfig, QueueLengths, envelope_of, skipped_by};
 pub use log_writer::LogWriter;
 pub use repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
 pub use routing::{Effect, Stage, StageInput, StageOutput};
@@ -153,6 +153,8 @@ pub enum LogInput {
     StoreSpace(DiskSpace),
     /// A checkpoint is durable, so the log up to it may be released.
     Checkpointed { point: SnapshotId, membership: Membership },
+    /// Another stage has made progress with an erasure.
+    Erasure(ErasureInput),
     /// A peer's snapshot has been received and verified as store generation `generation`.
     SnapshotFetched { from: MemberId, point: SnapshotId, generation: u64 },
     /// The snapshot needs `bytes`, but the disk has only `free_bytes`. [`Self::SnapshotFailed`] follows after
@@ -205,6 +207,8 @@ pub struct LogBatch {
     pub hard_state: Option<HardState>,
     /// The index up to which a durable checkpoint covers the entries.
     pub release: Option<LogIndex>,
+    /// The number of an erasure, for which the WAL replaces all files that it has after this batch.
+    pub erasure: Option<u64>,
 }
 
 /// An input to the apply stage.

@@ -6,6 +6,8 @@
 //! - A snapshot is reported as fetched only after every file has been received, verified and synced under
 //!   this member's identity.
 //! - Partial snapshots of abandoned transfers and earlier store generations are eventually deleted.
+//! - A member never fetches a snapshot that has been through fewer erasures than its own store, because it may
+//!   have reported that it holds none of that data. The sender needs no quorum to catch up.
 //! - The receiver limits the number of chunks in flight, so neither side's memory use grows with the
 //!   snapshot.
 
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{MemberId, Monotonic};
+use quorate_models::erasure::ErasureReport;
 use quorate_store::{
     BodyLocation, CheckpointExport, FileChunk, IncomingCheckpoint, MemberIdentity, ReceiveError, Store,
     StoreError, WritePacer, generation_dir,
@@ -24,8 +27,9 @@ use super::CurrentTime;
 use super::repair::{self, RecordRepairer, RepairProgress};
 use super::reserve::{DiskReserve, retry_with_space};
 use crate::frame::{CHUNK_BYTES_MAX, Frame, Priority, SnapshotId};
+use crate::mutants::planted;
 use crate::peering::feature_versions;
-use crate::pipeline::{ApplyInput, Effect, LogInput, StageOutput};
+use crate::pipeline::{ApplyInput, Effect, ErasureInput, LogInput, StageOutput};
 
 /// The maximum number of chunks that a receiver has requested but not received.
 const CHUNKS_IN_FLIGHT_MAX: usize = 8;
@@ -64,6 +68,8 @@ pub enum TransferInput {
     Discard { generation: u64 },
     /// The member has switched to this generation, so earlier ones can be deleted.
     Installed { generation: u64 },
+    /// Reports when the store has completed this erasure and no other generation of it remains.
+    ConfirmErasure { number: u64 },
 }
 
 /// A snapshot that is being sent to one member.
@@ -114,6 +120,10 @@ pub struct TransferStage {
     sending: BTreeMap<MemberId, OutgoingSnapshot>,
     fetching: Option<SnapshotFetch>,
     partial: PartialSnapshot,
+    /// Whether a fetched generation is waiting to be installed or discarded.
+    has_undecided_snapshot: bool,
+    /// The erasure whose completion is to be reported.
+    erasure: Option<u64>,
     obsolete: Vec<u64>,
     remove_again_at: Monotonic,
     repairer: RecordRepairer,
@@ -150,6 +160,8 @@ impl TransferStage {
             sending: BTreeMap::new(),
             fetching: None,
             partial: PartialSnapshot::Unchecked,
+            has_undecided_snapshot: false,
+            erasure: None,
             obsolete,
             remove_again_at: Monotonic(0),
             repairer: RecordRepairer::default(),
@@ -196,8 +208,13 @@ impl TransferStage {
                 self.versions_to_persist = Some(versions);
                 self.persist_feature_versions(now);
             }
-            TransferInput::Discard { generation } => self.obsolete.push(generation),
+            TransferInput::Discard { generation } => {
+                self.has_undecided_snapshot = false;
+                self.obsolete.push(generation);
+            }
+            TransferInput::ConfirmErasure { number } => self.erasure = Some(number),
             TransferInput::Installed { generation } => {
+                self.has_undecided_snapshot = false;
                 self.obsolete.push(self.generation);
                 self.generation = generation;
             }
@@ -223,6 +240,7 @@ impl TransferStage {
         }
         self.expire_partial_snapshot(now);
         self.remove_obsolete(now);
+        self.confirm_erasure();
         self.persist_feature_versions(now);
         std::mem::take(&mut self.out)
     }
@@ -234,6 +252,7 @@ impl TransferStage {
         !transfers
             && self.repairer.is_idle()
             && self.obsolete.is_empty()
+            && self.erasure.is_none()
             && self.versions_to_persist.is_none()
     }
 
@@ -276,11 +295,28 @@ impl TransferStage {
         });
     }
 
+    fn confirm_erasure(&mut self) {
+        let has_other_generation = self.fetching.is_some()
+            || self.has_undecided_snapshot
+            || !matches!(self.partial, PartialSnapshot::Absent)
+            || !self.obsolete.is_empty();
+        if has_other_generation && !planted!(EraseWithoutSnapshots) {
+            return;
+        }
+        if let Some(number) = self.erasure.take_if(|number| *number <= self.store.last_erasure()) {
+            let freed_bytes = self.store.erasure_progress().freed_bytes;
+            self.out.push(
+                LogInput::Erasure(ErasureInput::StoreErased(ErasureReport { number, freed_bytes })).into(),
+            );
+        }
+    }
+
     fn expire_partial_snapshot(&mut self, now: Monotonic) {
+        let is_erasing = self.erasure.is_some() && !planted!(EraseWithoutSnapshots);
         match self.partial {
             _ if self.fetching.is_some() => {}
             PartialSnapshot::Unchecked => self.partial = PartialSnapshot::Since(now),
-            PartialSnapshot::Since(since) if now.since(since) > PARTIAL_RETENTION_NANOS => {
+            PartialSnapshot::Since(since) if is_erasing || now.since(since) > PARTIAL_RETENTION_NANOS => {
                 self.partial = PartialSnapshot::Absent;
                 self.obsolete.push(self.generation + 1);
             }
@@ -407,6 +443,10 @@ impl TransferStage {
         }
         self.obsolete.retain(|obsolete| *obsolete != generation);
         match IncomingCheckpoint::begin(self.disk.clone(), self.identity, generation, manifest) {
+            Ok(incoming) if incoming.last_erasure() < self.store.last_erasure() => {
+                tracing::debug!("declined a snapshot, because its sender has not completed an erasure yet");
+                self.abandon_fetch();
+            }
             Ok(incoming) => {
                 let bytes = missing_bytes(&incoming);
                 if bytes > self.reserve.available_bytes() {
@@ -536,6 +576,7 @@ impl TransferStage {
                 self.fetching = None;
                 // From here on, the log loop reports whether the snapshot is installed or discarded.
                 self.partial = PartialSnapshot::Absent;
+                self.has_undecided_snapshot = true;
                 self.out.push(LogInput::SnapshotFetched { from, point, generation }.into());
             }
             Err(error) if error.is_no_space() => self.on_out_of_space(0, now),

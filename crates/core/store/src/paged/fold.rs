@@ -49,6 +49,13 @@ pub(crate) struct PreparedFold {
     new: Vec<Arc<Leaf>>,
 }
 
+/// The position of a pass over the superseded rows of all paged tables.
+#[derive(Default)]
+pub(crate) struct FoldCursor {
+    table: TableId,
+    from: Vec<u8>,
+}
+
 /// The inputs of one fold.
 struct FoldPlan {
     table: TableId,
@@ -84,26 +91,62 @@ impl Store {
             }
             let Some(plan) = plan else { return Ok(FoldStep::Idle) };
             writer.folded_to.insert(plan.table, plan.next.clone());
-            let mut rows = Vec::new();
-            for leaf_ref in &plan.old {
-                match self.read_leaf_uncached(leaf_ref) {
-                    Ok(leaf) => rows.extend(leaf.to_rows()),
-                    Err(BodyError::SegmentDeleted { .. }) => return Ok(FoldStep::More),
-                    Err(BodyError::Corrupt { .. } | BodyError::Io { .. }) => {
-                        let at = self.read().to_external(Some(leaf_ref.at)).expect("a location was passed");
-                        let table = directory_of(plan.table);
-                        return Ok(FoldStep::Corrupt(CorruptRecord {
-                            table,
-                            key: leaf_key(&leaf_ref.first),
-                            at,
-                        }));
-                    }
+            Ok(match self.build_fold(&plan) {
+                Ok(new) => {
+                    writer.folding = Some(PreparedFold { plan, new });
+                    FoldStep::More
+                }
+                Err(step) => step,
+            })
+        })
+    }
+
+    /// Folds the next leaf at or after `cursor` that holds a superseded row, however little is pending. Returns
+    /// [`FoldStep::Idle`] after the last one. The caller must be the background writer.
+    pub(crate) fn fold_superseded(&self, cursor: &mut FoldCursor) -> FoldStep {
+        let plan = {
+            let tables = self.read();
+            let next = tables.paged.range(cursor.table..).find_map(|(&table, _)| {
+                let from = if table == cursor.table { &cursor.from[..] } else { &[] };
+                Some(FoldCursor { table, from: tables.first_superseded(table, from)? })
+            });
+            let Some(next) = next else { return FoldStep::Idle };
+            if tables.memtable_capacity_left() < tables.config.memtable_bytes_max / 2 {
+                return FoldStep::Full;
+            }
+            *cursor = next;
+            tables.plan_fold_at(cursor.table, &cursor.from)
+        };
+        let new = match self.build_fold(&plan) {
+            Ok(new) => new,
+            Err(step) => return step,
+        };
+        if self.write().install_fold(&plan, &new) {
+            if plan.next.is_empty() {
+                // The IDs of paged tables are below 0x80, so this cannot overflow.
+                *cursor = FoldCursor { table: TableId(plan.table.0 + 1), from: Vec::new() };
+            } else if plan.next > cursor.from {
+                cursor.from = plan.next;
+            }
+        }
+        FoldStep::More
+    }
+
+    /// Builds the new leaves of a plan. If an old leaf cannot be read, returns the result of the step.
+    fn build_fold(&self, plan: &FoldPlan) -> Result<Vec<Arc<Leaf>>, FoldStep> {
+        let mut rows = Vec::new();
+        for leaf_ref in &plan.old {
+            match self.read_leaf_uncached(leaf_ref) {
+                Ok(leaf) => rows.extend(leaf.to_rows()),
+                Err(BodyError::SegmentDeleted { .. }) => return Err(FoldStep::More),
+                Err(BodyError::Corrupt { .. } | BodyError::Io { .. }) => {
+                    let at = self.read().to_external(Some(leaf_ref.at)).expect("a location was passed");
+                    let (table, key) = (directory_of(plan.table), leaf_key(&leaf_ref.first));
+                    return Err(FoldStep::Corrupt(CorruptRecord { table, key, at }));
                 }
             }
-            let new = build_leaves(apply_changes(rows, &plan.changes), plan.is_end);
-            writer.folding = Some(PreparedFold { plan, new });
-            Ok(FoldStep::More)
-        })
+        }
+        Ok(build_leaves(apply_changes(rows, &plan.changes), plan.is_end))
     }
 }
 
@@ -156,8 +199,13 @@ impl Tables {
         let (&table, _) = self.paged.iter().max_by_key(|(_, paged)| paged.pending_bytes)?;
         let from = writer.folded_to.get(&table).map_or(&b""[..], Vec::as_slice);
         let start = self.first_changed_key(table, from).or_else(|| self.first_changed_key(table, b""))?;
+        Some(self.plan_fold_at(table, &start))
+    }
+
+    /// Plans the fold of the leaf that covers `key`.
+    fn plan_fold_at(&self, table: TableId, key: &[u8]) -> FoldPlan {
         // Rows that sort before the first leaf are folded into it.
-        let leaf_ref = self.leaf_containing(table, &start).or_else(|| self.leaf_after(table, None));
+        let leaf_ref = self.leaf_containing(table, key).or_else(|| self.leaf_after(table, None));
         let next = leaf_ref.as_ref().and_then(|leaf_ref| self.leaf_after(table, Some(&leaf_ref.first)));
         let low = match &leaf_ref {
             Some(leaf_ref) if self.leaf_before(table, Some(&leaf_ref.first)).is_some() => {
@@ -178,7 +226,7 @@ impl Tables {
             plan.is_end = self.leaf_after(table, Some(&next.first)).is_none();
             plan.old.push(next);
         }
-        Some(plan)
+        plan
     }
 
     /// Returns the first key at or after `from` that is pending or superseded.
@@ -232,13 +280,14 @@ impl Tables {
             <= LEAF_BYTES * 3 / 4
     }
 
-    /// Installs the new leaves, unless the old ones have been replaced or moved in the meantime.
-    fn install_fold(&mut self, plan: &FoldPlan, new: &[Arc<Leaf>]) {
+    /// Installs the new leaves, unless the old ones have been replaced or moved in the meantime. Returns
+    /// whether it did.
+    fn install_fold(&mut self, plan: &FoldPlan, new: &[Arc<Leaf>]) -> bool {
         let table = plan.table;
         let still_exists =
             |leaf_ref: &LeafRef| self.leaf_containing(table, &leaf_ref.first).as_ref() == Some(leaf_ref);
         if !plan.old.iter().all(still_exists) {
-            return;
+            return false;
         }
         let before = (self.len(table), self.hash(table));
         self.replace_leaves(table, &plan.old, new);
@@ -257,5 +306,6 @@ impl Tables {
         self.paged.get_mut(&table).expect("the table is paged").absent.clear();
         let after = (self.len(table), self.hash(table));
         assert_eq!(before, after, "folding must not change the row count or hash of {table:?}");
+        true
     }
 }

@@ -35,7 +35,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, MutexGuard, PoisonError};
 
 pub use fold::FoldStep;
-pub(crate) use fold::PreparedFold;
+pub(crate) use fold::{FoldCursor, PreparedFold};
 pub use read::{MissingLeaf, OwnedRow};
 
 use crate::hash::row_hash;

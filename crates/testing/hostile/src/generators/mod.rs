@@ -61,6 +61,7 @@ fn run_generator<T>(draw: &mut Draw<'_>, generate: impl FnOnce(&mut Draw<'_>) ->
     generate(draw)
 }
 
+mod erasure;
 pub(crate) mod job_values;
 mod jobs;
 pub(crate) mod keys;
@@ -103,6 +104,7 @@ models! {
     Tree, TREE => tree;
     Jobs, JOBS => jobs;
     Streams, STREAMS => streams;
+    Erasure, ERASURE => erasure;
     Staged, STAGED => staged;
 }
 

@@ -10,8 +10,9 @@ use quorate_models::staged::CHUNK_BYTES;
 use quorate_models::streams::subscriptions::{SubscriptionCommand as Subscription, SubscriptionResult};
 use quorate_models::streams::{
     self, AppendCommand, BOOKMARK_BYTES_MAX, Command, DELETED, EVENTS_PER_APPEND_MAX, EventChunk,
-    ExpectedState, ImportedEvent, LimitsUpdate, NAME_BYTES_MAX, NewEvent, StreamCheck, StreamLimits,
-    StreamWrite, StreamsImport, StreamsResult, TOMBSTONE, UploadCommand, UploadResult,
+    ExpectedState, ImportedEvent, LimitsUpdate, NAME_BYTES_MAX, NewEvent, SCAVENGE_NODE_BYTES_MAX,
+    ScavengeCommand, ScavengeRequest, ScavengeResult, ScavengeScope, StreamCheck, StreamLimits, StreamWrite,
+    StreamsImport, StreamsResult, TOMBSTONE, UploadCommand, UploadResult, scavenge_state,
 };
 use quorate_store::Tables;
 
@@ -36,6 +37,23 @@ generators! {
     Reclaim, 2, Command::Reclaim { .. } => |draw| {
         let from = if draw.flag() { Bytes::new() } else { stream_name(draw) };
         Some(Command::Reclaim { term: TERM, from })
+    };
+    StartScavenge, 1, Command::Scavenge(ScavengeCommand::Start { .. }) => start_scavenge;
+    ScavengeStep, 4, Command::Scavenge(ScavengeCommand::Step { .. }) => |draw| {
+        let keep_from = if draw.flag() { u64::MAX } else { draw.number(u64::MAX) };
+        Some(Command::Scavenge(ScavengeCommand::Step { version: scavenge_state(draw.tables).version, keep_from }))
+    };
+    AwaitErasure, 2, Command::Scavenge(ScavengeCommand::AwaitErasure { .. }) => |draw| {
+        let (version, erasure) = (scavenge_state(draw.tables).version, draw.number(u64::MAX));
+        Some(Command::Scavenge(ScavengeCommand::AwaitErasure { version, erasure }))
+    };
+    CompleteScavenge, 2, Command::Scavenge(ScavengeCommand::Complete { .. }) => |draw| {
+        let (version, freed_bytes) = (scavenge_state(draw.tables).version, draw.number(u64::MAX));
+        Some(Command::Scavenge(ScavengeCommand::Complete { version, freed_bytes }))
+    };
+    StopScavenge, 1, Command::Scavenge(ScavengeCommand::Stop { .. }) => |draw| {
+        let id = scavenge_state(draw.tables).running?.request.id;
+        Some(Command::Scavenge(ScavengeCommand::Stop { id }))
     };
     Import, 1, Command::Import(_) => |draw| Some(Command::Import(import(draw)));
     Authorized, 1, Command::Authorized { .. } => |draw| {
@@ -80,6 +98,7 @@ pub(super) fn is_rejection(result: &StreamsResult) -> bool {
     match result {
         StreamsResult::Done { .. } | StreamsResult::Reclaimed { .. } => false,
         StreamsResult::Rejected { .. } | StreamsResult::StaleAuth { .. } => true,
+        StreamsResult::Scavenge(result) => *result == ScavengeResult::Stale,
         StreamsResult::Upload(result) => matches!(result, UploadResult::Full | UploadResult::Lost),
         StreamsResult::Subscription(result) => {
             !matches!(result, SubscriptionResult::Done | SubscriptionResult::Connected { .. })
@@ -101,6 +120,19 @@ pub(super) fn authorized(command: Command, tables: &Tables) -> Command {
         }
         _ => command,
     }
+}
+
+fn start_scavenge(draw: &mut Draw<'_>) -> Option<Command> {
+    let running = scavenge_state(draw.tables).running.map(|running| running.request.id);
+    let id = running.filter(|_| draw.flag()).unwrap_or(u128::from(draw.index.0).to_be_bytes());
+    let scope = match draw.below(4) {
+        0 => ScavengeScope::Nothing,
+        1 => ScavengeScope::Automatic { grace_secs: draw.number(u64::MAX) },
+        _ => ScavengeScope::All,
+    };
+    let request =
+        ScavengeRequest { id, node: "n".repeat(SCAVENGE_NODE_BYTES_MAX), scope, throttle_percent: u8::MAX };
+    Some(Command::Scavenge(ScavengeCommand::Start { running, request, requester: u64::MAX }))
 }
 
 /// Returns the name of a stream. The set of names moves on with the log, because tombstones are permanent.

@@ -14,6 +14,23 @@ pub struct DiskSnapshot {
     images: BTreeMap<InodeId, FileImage>,
 }
 
+impl DiskSnapshot {
+    /// Returns the path of a file that contains `bytes`.
+    #[must_use]
+    pub fn find(&self, bytes: &[u8]) -> Option<&str> {
+        let contains = |image: &FileImage| {
+            let mut contents = vec![0; image.len() as usize];
+            image.read(&mut contents, 0);
+            memchr::memmem::find(&contents, bytes).is_some()
+        };
+        self.tree
+            .names
+            .iter()
+            .find(|(_, inode)| contains(&self.images[*inode]))
+            .map(|(path, _)| path.as_str())
+    }
+}
+
 impl SimDisk {
     /// Returns the contents that a member would find if it started now.
     #[must_use]

@@ -13,10 +13,12 @@
 //! - a read at a revision returns what the reference model holds at that revision;
 //! - all members count the same work for each command;
 //! - the tables have equal hashes at equal applied indexes;
+//! - a member that has reported an erasure holds none of the erased bytes (`world/erasure.rs`);
 //! - no lease expires earlier than a client may expect after it was granted or renewed.
 
 // The simulator reuses the reference models from the tests of the models.
 mod budget;
+mod erasure;
 #[path = "../../../../core/models/tests/it/streams/subscription_reference.rs"]
 mod group_reference;
 mod jobs;
@@ -116,6 +118,7 @@ pub struct Oracle {
     pub streams: streams_reference::ReferenceStreams,
     pub subscriptions: group_reference::ReferenceSubscriptions,
     pub staged: StagedReference,
+    pub erasures: erasure::ErasureOracle,
     pub members: MembersOracle,
     pub budget: BudgetOracle,
     pub counts: OracleCounts,
@@ -333,6 +336,9 @@ impl Oracle {
                         command => self.streams.apply(command, timestamps),
                     },
                 })
+            }
+            quorate_models::Command::Erasure(command) => {
+                quorate_models::CommandResult::Erasure(self.erasures.apply(command, timestamps.index)?)
             }
             quorate_models::Command::Staged(command) => match self.staged.apply(command, timestamps) {
                 StagingOutcome::Reply(reply) => quorate_models::CommandResult::Staged(reply),

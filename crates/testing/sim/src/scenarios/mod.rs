@@ -11,6 +11,7 @@ mod budget;
 mod compaction;
 mod durability;
 mod elections;
+mod erasure;
 mod feature_versions;
 mod force_new_cluster;
 mod jobs;
@@ -134,6 +135,7 @@ pub const ALL: &[&[Scenario]] = &[
     reads::ALL,
     watches::ALL,
     snapshots::ALL,
+    erasure::ALL,
     queues::ALL,
     budget::ALL,
     large_work::ALL,

@@ -8,8 +8,10 @@ use quorate_models::streams::subscriptions::{
     SubscriptionCommand, SubscriptionName, SubscriptionResult, SubscriptionSettings, SubscriptionStart,
 };
 use quorate_models::streams::{
-    AppendCommand, Command, DELETED, ExpectedState, ImportedEvent, LimitsUpdate, NewEvent, StreamCheck,
-    StreamLimits, StreamWrite, StreamsImport, StreamsResult, UploadCommand, UploadResult, import_progress,
+    AppendCommand, Command, DELETED, ExpectedState, ImportedEvent, LimitsUpdate, NewEvent, ScavengeCommand,
+    ScavengePhase, ScavengeRequest, ScavengeScope, ScavengeState, StreamCheck, StreamLimits, StreamWrite,
+    StreamsImport, StreamsResult, UploadCommand, UploadResult, import_progress, last_position,
+    scavenge_state,
 };
 use quorate_store::Tables;
 
@@ -34,6 +36,8 @@ pub struct StreamsWorkload {
     last_revision: u64,
     /// The number of import batches that the client knows to be complete.
     imports: u64,
+    scavenges: ScavengeState,
+    last_position: u64,
     consumer: Option<SubscriptionConsumer>,
     /// The append for which the client has requested an upload.
     to_upload: Option<AppendCommand>,
@@ -64,6 +68,8 @@ impl StreamsWorkload {
             pending_command: None,
             last_revision: 0,
             imports: 0,
+            scavenges: ScavengeState::default(),
+            last_position: 0,
             consumer: None,
             to_upload: None,
             uploading: Vec::new(),
@@ -104,6 +110,7 @@ impl StreamsWorkload {
             }
             StreamsResult::Rejected { .. }
             | StreamsResult::Reclaimed { .. }
+            | StreamsResult::Scavenge(_)
             | StreamsResult::StaleAuth { .. } => {}
             StreamsResult::Upload(UploadResult::Begun(upload)) => self.plan_upload(*upload),
             StreamsResult::Upload(_) => {}
@@ -194,6 +201,7 @@ impl StreamsWorkload {
     /// command.
     pub fn refresh(&mut self, tables: &Tables) {
         self.imports = import_progress(tables).number;
+        (self.scavenges, self.last_position) = (scavenge_state(tables), last_position(tables));
         let Some(consumer) = &mut self.consumer else { return };
         let (Some(group), Some(row)) = (
             subscriptions::get_subscription(tables, consumer.subscription),
@@ -274,9 +282,42 @@ impl StreamsWorkload {
         }
     }
 
+    /// Continues the running scavenge as far as the client knows it, or starts one.
+    fn scavenge_command(&mut self) -> ScavengeCommand {
+        let (version, running) = (self.scavenges.version, self.scavenges.running.clone());
+        match running {
+            Some(running) if self.rng.one_in(12) => ScavengeCommand::Stop { id: running.request.id },
+            Some(running) if !self.rng.one_in(12) => match running.phase {
+                ScavengePhase::Removing { .. } => {
+                    ScavengeCommand::Step { version, keep_from: self.rng.below(4 * self.last_position + 1) }
+                }
+                ScavengePhase::Removed => ScavengeCommand::AwaitErasure { version, erasure: 1 },
+                ScavengePhase::Erasing { .. } => ScavengeCommand::Complete { version, freed_bytes: 0 },
+            },
+            running => {
+                let automatic = ScavengeScope::Automatic { grace_secs: 1 };
+                let scope = *self.rng.pick(&[ScavengeScope::All, automatic, automatic]);
+                let request = ScavengeRequest {
+                    id: [self.rng.below(3) as u8; 16],
+                    node: String::new(),
+                    scope,
+                    throttle_percent: 100,
+                };
+                ScavengeCommand::Start {
+                    running: running.map(|running| running.request.id),
+                    request,
+                    requester: self.client,
+                }
+            }
+        }
+    }
+
     fn command(&mut self) -> Command {
         if let Some(next) = self.uploading.pop() {
             return Command::Upload(next);
+        }
+        if self.rng.one_in(8) {
+            return Command::Scavenge(self.scavenge_command());
         }
         if self.rng.one_in(3) {
             return Command::Subscription(self.subscription_command());

@@ -189,6 +189,10 @@ impl World {
         // The other clients wait for the import to finish, so the importing client spends every second
         // request on it.
         let is_for_import = state.is_importing() && operation.is_multiple_of(2);
+        if !is_for_import && self.requests_erasure(operation) {
+            let request = quorate_models::erasure::encode(&quorate_models::erasure::Command::Request);
+            return self.propose(client, operation, member, ModelId::ERASURE, request);
+        }
         if !is_for_import && let Some(result) = self.send_to_other_models(client, operation, member) {
             return result;
         }
@@ -497,6 +501,10 @@ impl World {
                 self.clients[client].streams.on_result(&reply);
                 self.nodes[member].served += u64::from(!self.faults_active);
                 return self.oracle.check_response(origin, applied.index, Some(&ModelReply::Streams(reply)));
+            }
+            Replied::Model(reply @ ModelReply::Erasure(_)) => {
+                self.nodes[member].served += u64::from(!self.faults_active);
+                return self.oracle.check_response(origin, applied.index, Some(&reply));
             }
             Replied::Model(ModelReply::Rejected(reason)) => {
                 return Err(Violation(format!(

@@ -9,6 +9,7 @@ mod admissions;
 mod bootstrap;
 mod clients;
 mod corruption;
+mod erasure;
 mod faults;
 mod full_disk;
 mod handshakes;

@@ -182,6 +182,7 @@ impl World {
                     let now = self.events.now();
                     self.oracle_at(member).check_committed(member, &committed.entry, now)?;
                 }
+                self.check_erasure_reports()?;
                 self.check_promotions()
             }
             StageInput::Apply(ApplyInput::Repaired(location, outcome)) => {
@@ -218,6 +219,7 @@ impl World {
         match report {
             LogInput::Installed { point, .. } => {
                 self.check_installed_snapshot(member)?;
+                self.check_erased(member)?;
                 self.count("snapshot: installed");
                 self.count_outdated_snapshot(member, point.index);
                 self.trace(|| format!("m{member} installed a snapshot at {}", point.index));
@@ -413,6 +415,8 @@ impl World {
                 _ => writer.run_idle_work(),
             }
         };
+        let erasure_report = writer.advance_erasure();
+        let is_erasing = writer.has_erasure_work();
         let space_report = writer.poll_space_change();
         drop(memory_scope);
         let appended = appended && matches!(report, Some(LogInput::Written { .. }));
@@ -430,11 +434,14 @@ impl World {
                 self.events.schedule_at(at, WorldEvent::Crash { member, epoch, kind, down_nanos });
             }
         }
-        for report in report.into_iter().chain(space_report) {
+        for report in report.into_iter().chain(erasure_report).chain(space_report) {
             self.hand_off(member, at, StageInput::Log(report));
         }
-        let has_more_work =
-            self.nodes[member].running.as_mut().is_some_and(|r| !r.queue(Stage::Writer).waiting.is_empty());
+        let has_more_work = is_erasing
+            || self.nodes[member]
+                .running
+                .as_mut()
+                .is_some_and(|r| !r.queue(Stage::Writer).waiting.is_empty());
         self.wake_at(
             member,
             epoch,

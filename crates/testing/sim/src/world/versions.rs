@@ -37,7 +37,7 @@ const VERSION_RESEND_NANOS: u64 = 2 * SECOND;
 /// kinds that every workload uses.
 static KINDS: LazyLock<Vec<CommandKind>> = LazyLock::new(|| {
     let since = |row: &CommandKind, kind| match (row.model, kind) {
-        (ModelId::JOBS | ModelId::STREAMS | ModelId::STAGED, _) => NEW_VERSION,
+        (ModelId::JOBS | ModelId::STREAMS | ModelId::ERASURE | ModelId::STAGED, _) => NEW_VERSION,
         // Authorized commands, and changes of users and roles.
         (ModelId::KEYS, 11 | 12) => NEW_VERSION,
         // Transactions of the keys model, and updates of the tree model.

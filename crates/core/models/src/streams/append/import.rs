@@ -9,7 +9,7 @@
 use quorate_store::Tables;
 use serde::{Deserialize, Serialize};
 
-use super::{Appender, decode_row, encode_row};
+use super::{Appender, decode_row, encode_row, metadata_stream};
 use crate::mutants::planted;
 use crate::streams::catalog::MissingLeaves;
 use crate::streams::index;
@@ -45,7 +45,9 @@ impl Appender<'_> {
                 .chain(&imported.event.virtual_streams)
                 .chain(&imported.virtual_streams_if_new)
         });
-        self.loaded.load(self.tables, names)?;
+        let tombstones = import.events.iter().filter(|imported| imported.revision == TOMBSTONE);
+        let metadata: Vec<_> = tombstones.map(|imported| metadata_stream(&imported.stream)).collect();
+        self.loaded.load(self.tables, names.chain(&metadata))?;
         Ok(self.import_loaded(import))
     }
 

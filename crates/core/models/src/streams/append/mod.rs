@@ -105,6 +105,10 @@ pub(super) fn body_prefix(stream: &[u8]) -> Vec<u8> {
     prefix
 }
 
+fn metadata_stream(name: &[u8]) -> Bytes {
+    [b"$$", name].concat().into()
+}
+
 pub(super) fn put_meta(tables: &mut Tables, meta: &StreamsMeta) {
     tables.put(STREAMS_META, b"", &encode_row(meta), None);
 }
@@ -257,6 +261,7 @@ impl<'a> Appender<'a> {
         // Reclaimed events must not become readable again.
         row.limits =
             StreamLimits { truncate_before: limits.truncate_before.max(row.reclaimed_before), ..*limits };
+        row.narrow_grace();
     }
 
     /// Returns the row of a stream or virtual stream for writing, allocating a number if it is new.
@@ -419,6 +424,12 @@ impl<'a> Appender<'a> {
         let names = event.virtual_streams.iter().filter(|_| !planted!(HideTombstone));
         let retention = self.add_to_virtual_streams(names);
         self.put(name, number, event, EventRow { revision: TOMBSTONE, retention, ..self.new_row(event) });
+        // The metadata can never be read again, so a scavenge removes it with the events.
+        let metadata = metadata_stream(name);
+        if self.row(&metadata).is_some() {
+            let row = self.entry(&metadata);
+            row.limits.truncate_before = row.limits.truncate_before.max(row.count);
+        }
     }
 
     /// Stores the newest event, which belongs to the stream with this name and number.
@@ -470,7 +481,8 @@ impl<'a> Appender<'a> {
         expected: ExpectedState,
         event: &NewEvent,
     ) -> Result<StreamsResult, MissingLeaves> {
-        self.loaded.load(self.tables, std::iter::once(name).chain(&event.virtual_streams))?;
+        self.loaded
+            .load(self.tables, [name, &metadata_stream(name)].into_iter().chain(&event.virtual_streams))?;
         if let Some(rejection) = check_expected_state(self.row(name), expected) {
             return Ok(StreamsResult::Rejected { part: AppendPart::Write(0), rejection });
         }

@@ -74,13 +74,14 @@ fn events_hidden_by_old_metadata_are_retained_until_the_import_ends() {
         }),
         ..imported("$$a", revision)
     };
-    let reclaim = Command::Reclaim { term: Term(0), from: name("") };
     machine.apply(&import(
         0,
         false,
         (0..9).map(|revision| imported("a", revision)).chain([with_max_count(0, 1)]),
     ));
-    assert!(matches!(machine.apply(&reclaim), StreamsResult::Reclaimed { events: 0, expires: true, .. }));
+    assert_eq!(machine.scavenge(ScavengeScope::All), 0);
+    let outcome = machine.scavenge_state().last.map(|ended| ended.outcome);
+    assert_eq!(outcome, Some(quorate_models::streams::ScavengeOutcome::BlockedByImport));
     machine.apply(&import(1, true, [with_max_count(1, 7)]));
-    assert!(matches!(machine.apply(&reclaim), StreamsResult::Reclaimed { events: 2, .. }));
+    assert_eq!(machine.scavenge(ScavengeScope::All), 2);
 }

@@ -3,6 +3,7 @@
 mod importing;
 mod paging;
 mod reference;
+mod scavenging;
 mod subscription_limits;
 mod subscription_reference;
 mod uploading;
@@ -20,8 +21,8 @@ use quorate_models::streams::subscriptions::{
 };
 use quorate_models::streams::{
     AppendCommand, AppendPart, AppendRejection, Command, DELETED, EventBody, ExpectedState, LimitsUpdate,
-    NewEvent, StreamCheck, StreamLimits, StreamRow, StreamWrite, Streams, StreamsResult, decode, encode,
-    read_all, read_stream, revision_at_position, stream,
+    NewEvent, ScavengeScope, StreamCheck, StreamLimits, StreamRow, StreamWrite, Streams, StreamsResult,
+    decode, encode, read_all, read_stream, revision_at_position, stream,
 };
 use quorate_models::{ApplyCursor, ApplyStep, EntryTimestamps, Model as _, tables_larger_than_memory};
 use quorate_store::{CheckpointMeta, FoldStep, MissingLeaf, Store, StoreConfig, Tables, Unpaced};
@@ -339,7 +340,11 @@ fn random_appends_match_the_reference_in_memory_and_on_disk() {
         }
         machine.append(writes);
         if round % 20 == 0 {
-            machine.apply(&Command::Reclaim { term: Term(0), from: name("") });
+            machine.scavenge(if round % 100 == 0 {
+                ScavengeScope::All
+            } else {
+                ScavengeScope::Automatic { grace_secs: 30 }
+            });
         }
         if round % 70 == 69 {
             machine.checkpoint();
@@ -363,17 +368,7 @@ fn unreadable_events_are_reclaimed_permanently() {
         ..write("$$a", ExpectedState::Any, [id])
     };
     machine.append(vec![metadata(301, StreamLimits { max_count: 10, ..StreamLimits::default() })]);
-    let mut from = Some(name(""));
-    let mut reclaimed_count = 0;
-    while let Some(next) = from {
-        match machine.apply(&Command::Reclaim { term: Term(0), from: next }) {
-            StreamsResult::Reclaimed { next, events, .. } => {
-                (from, reclaimed_count) = (next, reclaimed_count + events)
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-    assert_eq!(reclaimed_count, 90);
+    assert_eq!(machine.scavenge(ScavengeScope::All), 90);
     // The stream is still listed in `$streams`, although only the name remains of its first event.
     let streams = machine.row(b"$streams").expect("the stream exists");
     let first = machine.read(|tables| read_stream(tables, &streams, 0, 1, false)).remove(0);
@@ -643,8 +638,7 @@ fn command_that_reads_more_leaves_than_are_cached_terminates() {
     }
     machine.checkpoint();
     machine.cached_leaves_max = 30;
-    let reclaimed = machine.apply(&Command::Reclaim { term: Term(0), from: Bytes::new() });
-    assert_eq!(reclaimed, StreamsResult::Reclaimed { next: None, events: 1, expires: true });
+    assert_eq!(machine.scavenge(ScavengeScope::All), 1);
     let batched = vec![write("again", ExpectedState::NoStream, [0; 100])];
     let singly = (0..99).map(|after| write("again", ExpectedState::Revision(after), [0])).collect();
     for writes in [batched, singly] {

@@ -122,15 +122,7 @@ fn streams_with_long_names_stay_distinct_and_are_reclaimed() {
         });
         machine.checkpoint();
     }
-    let mut from = Some(Bytes::new());
-    while let Some(key) = from {
-        let StreamsResult::Reclaimed { next, .. } =
-            machine.apply(&Command::Reclaim { term: Term(0), from: key })
-        else {
-            panic!("expected the result of a reclaim command")
-        };
-        from = next;
-    }
+    machine.scavenge(ScavengeScope::All);
     assert_eq!(machine.store.read().len(STREAMS_RECLAIMABLE), 0);
     let streams = machine.row("$streams").expect("the stream exists");
     let listed = machine.read(|tables| read_stream(tables, &streams, 0, u64::MAX, false));

@@ -1,6 +1,9 @@
 //! The simplest possible reference implementation of streams: lists of event IDs that are scanned each time.
 //! The simulator also uses it.
 
+#[path = "scavenge_reference.rs"]
+mod scavenge;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -8,9 +11,9 @@ use quorate_ids::LogIndex;
 use quorate_models::EntryTimestamps;
 use quorate_models::staged::{BLOBS_MAX, IDLE_TIMEOUT_NANOS};
 use quorate_models::streams::{
-    AppendCommand, AppendPart, AppendRejection, Command, DELETED, EVENTS_PER_COMMAND, EventId, ExpectedState,
-    IMPORT_TIMEOUT_NANOS, LimitsUpdate, STREAMS_PER_COMMAND, StreamLimits, StreamWrite, StreamsImport,
-    StreamsResult, TOMBSTONE, UploadCommand, UploadResult, stream_key,
+    AppendCommand, AppendPart, AppendRejection, Command, DELETED, EventId, ExpectedState,
+    IMPORT_TIMEOUT_NANOS, LimitsUpdate, StreamLimits, StreamWrite, StreamsImport, StreamsResult, TOMBSTONE,
+    UploadCommand, UploadResult,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -23,6 +26,7 @@ pub struct ReferenceStream {
     pub tombstoned: bool,
     /// Events below this revision are reclaimed.
     pub reclaimed_before: u64,
+    in_grace: Option<scavenge::Unreadable>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,6 +41,7 @@ pub struct ReferenceStreams {
     pub imports: u64,
     /// The time until which more import batches are expected.
     awaited_until: u64,
+    scavenges: scavenge::ReferenceScavenges,
     pub uploads: BTreeMap<LogIndex, ReferenceUpload>,
     /// The chunks of the uploaded events that are not reclaimed, by position.
     pub uploaded: BTreeMap<u64, Vec<Bytes>>,
@@ -109,12 +114,14 @@ impl ReferenceStreams {
                 self.position += 1;
                 self.streams.entry(stream.clone()).or_default().tombstoned = true;
                 self.add_to_virtual_streams(&event.virtual_streams);
+                self.hide_metadata_of(stream);
                 StreamsResult::Done { position: self.position, revisions: vec![Some(TOMBSTONE)] }
             }
             Command::Upload(upload) => self.upload(upload, timestamps),
             Command::Import(import) => self.import(import),
             Command::Reclaim { term, from } if *term == timestamps.term => self.reclaim(from),
             Command::Reclaim { .. } => StreamsResult::Reclaimed { next: None, events: 0, expires: false },
+            Command::Scavenge(command) => StreamsResult::Scavenge(self.scavenge(command)),
             Command::Subscription(_) => unreachable!("subscriptions have their own reference implementation"),
             Command::Authorized { .. } => unreachable!("the wrapper was removed"),
         }
@@ -194,6 +201,7 @@ impl ReferenceStreams {
             if imported.revision == TOMBSTONE {
                 stream.tombstoned = true;
                 updated.add_to_virtual_streams(&imported.event.virtual_streams);
+                updated.hide_metadata_of(&imported.stream);
                 continue;
             }
             if imported.revision > count {
@@ -220,54 +228,6 @@ impl ReferenceStreams {
         let awaited_until = if import.is_last { 0 } else { self.now + IMPORT_TIMEOUT_NANOS };
         *self = Self { imports: self.imports + 1, awaited_until, ..updated };
         StreamsResult::Done { position: self.position, revisions: Vec::new() }
-    }
-
-    fn reclaim(&mut self, from: &Bytes) -> StreamsResult {
-        if self.now < self.awaited_until {
-            return StreamsResult::Reclaimed { next: None, events: 0, expires: true };
-        }
-        let is_candidate = |stream: &ReferenceStream| {
-            let (count, first, limits) = (stream.events.len() as u64, stream.reclaimed_before, stream.limits);
-            first < count
-                && (stream.tombstoned
-                    || first < limits.truncate_before
-                    || (limits.max_count > 0 && first.saturating_add(limits.max_count) < count)
-                    || limits.max_age_secs > 0)
-        };
-        let candidates = self.streams.iter().filter(|(_, stream)| is_candidate(stream));
-        let mut names: BTreeMap<Bytes, Bytes> =
-            candidates.map(|(name, _)| (stream_key(name).into_owned().into(), name.clone())).collect();
-        names.retain(|key, _| key >= from);
-        let mut next = names.keys().nth(STREAMS_PER_COMMAND).cloned();
-        let (mut budget, mut expires) = (EVENTS_PER_COMMAND, false);
-        for (key, name) in names.into_iter().take(STREAMS_PER_COMMAND) {
-            let stream = self.streams.get_mut(&name).expect("the stream was just listed");
-            let (count, limits) = (stream.events.len() as u64, stream.limits);
-            expires |= limits.max_age_secs > 0 || limits.max_count > 0;
-            let is_unreadable = |index: u64| {
-                let is_old = stream.created[index as usize] + limits.max_age_secs * 1_000_000_000 < self.now;
-                stream.tombstoned
-                    || index < limits.truncate_before
-                    || (limits.max_count > 0 && index + limits.max_count < count)
-                    || (limits.max_age_secs > 0 && is_old)
-            };
-            let reclaimed_before = stream.reclaimed_before;
-            let until =
-                (reclaimed_before..count.min(reclaimed_before + budget)).find(|index| !is_unreadable(*index));
-            stream.reclaimed_before = until.unwrap_or(count.min(reclaimed_before + budget));
-            budget -= stream.reclaimed_before - reclaimed_before;
-            for (_, position) in &stream.events[reclaimed_before as usize..stream.reclaimed_before as usize] {
-                self.uploaded.remove(position);
-            }
-            if !stream.tombstoned && stream.reclaimed_before > reclaimed_before {
-                stream.limits.truncate_before = stream.limits.truncate_before.max(stream.reclaimed_before);
-            }
-            if budget == 0 {
-                next = Some(key);
-                break;
-            }
-        }
-        StreamsResult::Reclaimed { next, events: EVENTS_PER_COMMAND - budget, expires }
     }
 
     /// Returns the offset after the last event of a stream, a virtual stream or `$all`.
@@ -370,6 +330,14 @@ impl ReferenceStreams {
                 truncate_before: limits.truncate_before.max(stream.reclaimed_before),
                 ..*limits
             };
+            stream.narrow_grace();
+        }
+    }
+
+    fn hide_metadata_of(&mut self, stream: &[u8]) {
+        if let Some(metadata) = self.streams.get_mut(&[b"$$", stream].concat()[..]) {
+            metadata.limits.truncate_before =
+                metadata.limits.truncate_before.max(metadata.events.len() as u64);
         }
     }
 }

@@ -54,10 +54,8 @@ fn uploaded_events_round_trip_and_their_chunks_are_reclaimed_with_them() {
         expected: ExpectedState::Any,
         event: event(EVENTS),
     });
-    while machine.reference.chunk_count() > 0 {
-        machine.apply(&Command::Reclaim { term: Term(0), from: name("") });
-    }
-    assert_eq!(row_counts(&machine), (0, 0));
+    machine.scavenge(ScavengeScope::All);
+    assert_eq!((row_counts(&machine), machine.reference.chunk_count()), ((0, 0), 0));
 }
 
 #[test]

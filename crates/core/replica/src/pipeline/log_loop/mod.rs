@@ -14,6 +14,7 @@
 
 mod backlog;
 mod config;
+mod erasure;
 mod events;
 mod handover;
 mod lifecycle;
@@ -46,6 +47,8 @@ use quorate_ids::{ClusterTime, LogIndex, Monotonic, WallTime};
 
 use self::backlog::ApplyBacklog;
 pub use self::config::{LogLoopConfig, QueueLengths};
+pub use self::erasure::ErasureInput;
+use self::erasure::ErasureTracker;
 use self::handover::LeadershipHandover;
 use self::lifecycle::Lifecycle;
 use self::membership::{LearnerAction, MembershipManager};
@@ -114,6 +117,7 @@ pub struct LogLoop {
     handover: LeadershipHandover,
     lifecycle: Lifecycle,
     recovery: Recovery,
+    erasure: ErasureTracker,
     status: StatusPublisher,
     quorum_loss: QuorumLossReporter,
 }
@@ -154,6 +158,7 @@ impl LogLoop {
             handover: LeadershipHandover::new(&config),
             lifecycle: Lifecycle::default(),
             recovery: Recovery::new(&config),
+            erasure: ErasureTracker::default(),
             status: StatusPublisher::new(replay),
             membership,
             config,
@@ -277,6 +282,7 @@ impl LogLoop {
             LogInput::Hashed { index, hash } => self.share_table_hash(index, hash),
             LogInput::MemtablePressure(are_full) => self.backlog.set_memtables_full(are_full),
             LogInput::Checkpointed { point, membership } => self.compact_log(point, membership),
+            LogInput::Erasure(input) => self.on_erasure_input(input, now),
             LogInput::SnapshotFetched { from, point, generation } => {
                 self.on_snapshot_fetched(from, point, generation)
             }
@@ -321,6 +327,7 @@ impl LogLoop {
                 now.monotonic,
                 &mut self.out,
             );
+            self.advance_erasure(now);
             self.dispatch_writes(now);
             self.reads.start_round(&mut self.consensus, now.monotonic);
             self.drain_consensus(now);

@@ -113,10 +113,16 @@ impl LogLoop {
             tracing::debug!(index = %point.index, %error, "cannot offer the checkpoint as a snapshot to followers");
             return;
         }
+        self.erasure.record_checkpoint(point.index);
         let may_retain = self.space.may_retain_log(self.is_leader()) && self.recovery.rejection().is_none();
         let retained_bytes = if may_retain { self.config.log_retained_bytes } else { 0 };
         let through =
             self.consensus.compactable_index(retained_bytes).min(point.index).min(self.backlog.applied());
+        self.release_log(through);
+    }
+
+    /// Drops the entries up to `through`, which a checkpoint must cover, from memory and from the WAL.
+    pub(super) fn release_log(&mut self, through: LogIndex) {
         match self.consensus.compact(through) {
             Ok(()) => {
                 self.wal.release_through(through);

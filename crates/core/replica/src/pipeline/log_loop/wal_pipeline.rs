@@ -121,7 +121,13 @@ impl WalPipeline {
 
     /// Lets the WAL free the entries up to and including `index`.
     pub fn release_through(&mut self, index: LogIndex) {
-        self.next.release = Some(index);
+        self.next.release = self.next.release.max(Some(index));
+    }
+
+    /// Has the WAL replace its files for the erasure with this number.
+    pub fn begin_erasure(&mut self, number: u64) {
+        self.next.erasure = Some(number);
+        self.next_needs_write = true;
     }
 
     /// Hands the next batch to the log writer, unless a write is in flight.

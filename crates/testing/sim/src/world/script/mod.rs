@@ -8,6 +8,7 @@
 //! Invariant: a wait that times out is reported as a violation, never as a success.
 
 mod disks;
+mod erasures;
 mod faults;
 mod force_new_cluster;
 mod joins;
