@@ -262,6 +262,27 @@ def ctl(page):
     page.run("completions bash", expect="--prefix")
 
 
+@case_for("docs/admin-cli.md")
+def admin_cli(page):
+    for n in (1, 2, 3):
+        start(f"quorate server {member_flags(n)} --initial-cluster {INITIAL_CLUSTER}")
+    page.wait("quorate status --wait 9s")
+    page.run("quorate status", expect="3 of 3 voters")
+    page.run("context set", expect="production")
+    [command] = re.findall(r"quorate server .*", page.run("member add"))
+    start(command.strip())
+    page.wait("quorate status --wait 9s | grep learner")
+    page.run("member promote", expect="Removed member m4")
+    page.run("user add", expect="colors")
+    page.run("quorate audit", expect="member.promote")
+
+
+@case_for("docs/admin-api.md")
+def admin_api(page):
+    start_single_member()
+    page.run("/status", expect='"has_quorum":true')
+
+
 @case_for("docs/operations.md")
 def operations(page):
     server = start_single_member(extra_flags="--data-dir /var/lib/quorate")

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
+use quorate_admin::audit::KeysAudit;
 use quorate_api_etcd3::{lease, responses};
 use quorate_ids::Revision;
 use quorate_models::keys::{
@@ -79,15 +80,18 @@ impl BalsaState {
         &self,
         command: &Command,
     ) -> Result<AppliedResult<KeysResult>, BalsaResponse> {
-        let command = self.encode(command);
+        let encoded = self.encode(command);
         let bytes_max = self.config.request_bytes_max;
-        if command.len() > bytes_max {
-            let bytes = command.len();
+        if encoded.len() > bytes_max {
+            let bytes = encoded.len();
             return Err(BalsaResponse::too_large(&format!(
                 "the encoded request is {bytes} bytes; the limit is {bytes_max}"
             )));
         }
-        let applied = fairness::propose::<Keys>(&self.handle, command).await?;
+        let record = KeysAudit::begin(&self.handle, "balsa", None, command);
+        let result = fairness::propose::<Keys>(&self.handle, encoded).await;
+        record.finish(&result);
+        let applied = result?;
         match applied.reply {
             KeysResult::Rejected { error, .. } => Err(error.into()),
             KeysResult::StaleAuth { .. } if self.config.serves_authenticated_cluster => {

@@ -120,6 +120,10 @@ impl Api for BalsaApi {
         Some(ApiKind::Balsa)
     }
 
+    fn bearer_token(&self) -> Option<&str> {
+        self.0.config.token.as_deref()
+    }
+
     fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         Arc::new(self.clone())
     }

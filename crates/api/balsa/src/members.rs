@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use quorate_admin::audit::change_membership;
 use quorate_api_etcd3::ETCD_VERSION;
 use quorate_ids::MemberId;
 use quorate_models::keys;
+use quorate_net::audit;
 use quorate_replica::joining::{JoinError, JoinRejection};
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
 use serde_json::{Value, json};
@@ -170,7 +172,10 @@ impl BalsaState {
             console.log(&format!("Not a leader, forwarding to {} at {address}", leader.name));
         }
         let scheme = if self.config.raft_https { "https" } else { "http" };
-        let admitted = self.handle.merge(name, &format!("{scheme}://{host}:{port}"), voter).await;
+        let url = format!("{scheme}://{host}:{port}");
+        let record = audit::change("balsa", None, "member.add", format!("{name} at {url}"));
+        let admitted = self.handle.merge(name, &url, voter).await;
+        record.done_if(admitted.is_ok());
         let admitted = admitted.map_err(|error| {
             console.log(&format!("Invalid voter: {error}"));
             join_error_response(error)
@@ -226,7 +231,14 @@ impl BalsaState {
     async fn remove(&self, id: MemberId) -> Result<(), RequestError> {
         let deadline = Instant::now() + REMOVE_TIMEOUT;
         loop {
-            let rejection = match self.handle.change_membership(MembershipRequest::Remove { id }).await {
+            let rejection = match change_membership(
+                &self.handle,
+                "balsa",
+                None,
+                MembershipRequest::Remove { id },
+            )
+            .await
+            {
                 Ok(_) => return Ok(()),
                 Err(rejection) => rejection,
             };
@@ -265,7 +277,8 @@ impl BalsaState {
         // Catch up first, because the member list may be stale on a node that was disconnected.
         self.handle.read_index().await?;
         let to = self.find_member(to)?;
-        self.handle.transfer_leadership(to.id).await?;
+        let record = audit::change("balsa", None, "leader.transfer", to.name.clone());
+        record.finish(self.handle.transfer_leadership(to.id).await)?;
         Ok(BalsaResponse::ok(&self.member_json(&to, Some(to.id))))
     }
 

@@ -124,6 +124,7 @@ impl Settings {
             peer_tls: self.raft_tls.clone(),
             ..ServerConfig::new(&self.node_id)
         };
+        config.admin.mode = quorate_server::config::Mode::Balsa;
         config.member.data_dir = Some(self.volume_dir.clone());
         config.member.initial_cluster_token.clear();
         config.member.checkpoint_entries = self.snapshot_entries;

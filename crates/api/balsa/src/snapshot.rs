@@ -157,7 +157,13 @@ impl BalsaState {
         self.check_pairs(&pairs)?;
         self.check_space()?;
         let lease = self.grant_lease(STAGING_TTL_SECONDS).await?.0;
+        let object = format!("{} keys{}", pairs.len(), if replace { ", in place of all others" } else { "" });
+        let record = quorate_net::audit::deletion("balsa", None, "key.restore", object);
         let moved = self.stage_and_move(lease, &pairs, replace).await;
+        // After an error, the restore may still take effect.
+        if moved.is_ok() {
+            record.done();
+        }
         // After a successful restore the lease has no keys. Otherwise revoking it deletes the staged keys,
         // and if that fails they expire with the lease.
         let revoke = self.encode(&Command::LeaseRevoke { id: lease });

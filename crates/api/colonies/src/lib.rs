@@ -18,6 +18,7 @@
 
 mod admin;
 mod attributes;
+mod audit;
 mod blueprints;
 mod bootstrap;
 mod channels;
@@ -189,6 +190,13 @@ impl Api for Colonies {
         Some(ApiKind::Colonies)
     }
 
+    fn signing_owner(&self, text: &str, signature: &str) -> Option<quorate_net::listener::ServerOwner> {
+        let signer = Identity(quorate_colonies_wire::recover(text, signature).ok()?);
+        jobs::check_server_owner(&self.shared.handle.store().read(), signer).ok()?;
+        let id = signer.to_string();
+        Some(quorate_net::listener::ServerOwner { is_key_published: published_keys::is_published(&id), id })
+    }
+
     fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
         if !self.shared.dispatcher_started.swap(true, Ordering::Relaxed) {
             let visible = self.shared.handle.visible();
@@ -231,11 +239,9 @@ impl ColoniesState {
             // Browsers send a CORS preflight request before a cross-origin call.
             (&Method::OPTIONS, _) => return envelope::preflight_response(),
             (_, "/health") => {
-                let stalled = |stall: quorate_member::Stall| ColoniesError::new(503, stall.to_string());
-                return self
-                    .handle
-                    .check_progress()
-                    .map_err(stalled)
+                return quorate_admin::health::confirm_quorum(&self.handle)
+                    .await
+                    .map_err(|error| ColoniesError::new(503, error.message))
                     .and_then(|()| self.check_bootstrapped())
                     .map_or_else(|error| envelope::error_response(&error), |()| envelope::healthy());
             }
@@ -316,7 +322,11 @@ impl ColoniesState {
                 self.reserve_ahead(body.len() * response_budget::COPIES_PER_BODY)?;
             }
             let kind = call.kind.clone();
-            let payload = Box::pin(self.dispatch(call)).await?.with_default_kind(kind);
+            // Anyone can sign a request, and those of unknown signers must not be able to fill the audit log.
+            let record = call.begin_audit(|| self.is_known(call.signer));
+            let result = Box::pin(self.dispatch(call)).await;
+            audit::finish(record, &result);
+            let payload = result?.with_default_kind(kind);
             self.hand_over_reservation(envelope::serialize(&Ok(payload)))
         };
         response_budget::with_accounting(respond).await

@@ -17,3 +17,8 @@ pub(crate) fn published_identity(handle: &MemberHandle) -> Option<Identity> {
     let mut identities = PUBLISHED_IDENTITIES.iter().filter_map(|id| id.parse().ok());
     identities.find(|identity| jobs::is_known_identity(&tables, *identity))
 }
+
+/// Returns whether the key of the identity `id` is published.
+pub(crate) fn is_published(id: &str) -> bool {
+    PUBLISHED_IDENTITIES.contains(&id)
+}

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_admin::ColoniesPorts;
 use quorate_member::{InitialState, MemberHandle};
 use quorate_server::config::ServerConfig;
 use quorate_server::ports::ApiPort;
@@ -163,6 +164,17 @@ pub fn server_config(settings: &Settings) -> ServerConfig {
         api_ports: vec![settings.port()],
         ..ServerConfig::new(&settings.name)
     };
+    config.admin.mode = quorate_admin::Mode::Colonies;
+    let ports = settings
+        .servers
+        .iter()
+        .map(|server| (server.name.clone(), ColoniesPorts { relay: server.relay, api: server.api }));
+    config.admin.colonies_ports = ports.collect();
+    config
+        .admin
+        .colonies_ports
+        .entry(settings.name.clone())
+        .or_insert(ColoniesPorts { relay: 0, api: settings.api_port });
     config.member.data_dir = Some(settings.data_dir.clone());
     config.member.initial_cluster_token = "colonies".to_owned();
     config.member.initial_state = settings.initial_state;

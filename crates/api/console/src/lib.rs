@@ -22,7 +22,7 @@ use std::sync::{Arc, Once, OnceLock};
 use http::{Method, Request, Response, StatusCode, Uri};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
-    Api, ApiHandler, ApiKind, Body, CrossSiteAccess, FromConsole, JSON, RequestBody, ResponseFuture,
+    Api, ApiHandler, ApiKind, ApiSet, Body, CrossSiteAccess, FromConsole, JSON, RequestBody, ResponseFuture,
     ShutdownSignal, into_head_response, not_allowed, not_found, reply,
 };
 use serde_json::json;
@@ -36,6 +36,8 @@ struct ConsoleState {
     handle: MemberHandle,
     /// The available APIs, sorted by [`ApiKind`].
     apis: Vec<(ApiKind, Arc<dyn Api>)>,
+    /// The APIs of the first client port, whose admin API decides access where no other API can.
+    client_port: ApiSet,
     history: Arc<StatusHistory>,
     sampling: Once,
 }
@@ -43,12 +45,19 @@ struct ConsoleState {
 impl WebConsole {
     /// Creates a console for those of `apis` that identify themselves with an [`ApiKind`].
     #[must_use]
-    pub fn new(handle: MemberHandle, apis: Vec<Arc<dyn Api>>) -> Self {
+    pub fn new(handle: MemberHandle, apis: Vec<Arc<dyn Api>>, client_port: ApiSet) -> Self {
         let mut apis: Vec<_> =
             apis.into_iter().filter_map(|handler| Some((handler.kind()?, handler))).collect();
+        apis.retain(|(api, _)| *api != ApiKind::Admin);
         apis.sort_by_key(|(api, _)| *api);
         apis.dedup_by_key(|(api, _)| *api);
-        Self(Arc::new(ConsoleState { handle, apis, history: Arc::default(), sampling: Once::new() }))
+        Self(Arc::new(ConsoleState {
+            handle,
+            apis,
+            client_port,
+            history: Arc::default(),
+            sampling: Once::new(),
+        }))
     }
 }
 
@@ -95,6 +104,7 @@ fn api_name(api: ApiKind) -> &'static str {
         ApiKind::Balsa => "balsa",
         ApiKind::Etcd2 => "etcd2",
         ApiKind::Colonies => "colonies",
+        ApiKind::Admin => "admin",
     }
 }
 
@@ -105,7 +115,7 @@ fn status_request(api: ApiKind) -> Option<(Method, &'static str)> {
         ApiKind::EventStore => Some((Method::GET, "/stats")),
         ApiKind::Balsa => Some((Method::GET, "/status")),
         ApiKind::Etcd2 => Some((Method::GET, "/v2/stats/self")),
-        ApiKind::Colonies => None,
+        ApiKind::Colonies | ApiKind::Admin => None,
     }
 }
 
@@ -159,12 +169,19 @@ impl ConsoleThread {
     /// Returns the cluster overview, if the caller is authorized to make the first API's status request.
     async fn cluster(&self, mut request: Request<RequestBody>) -> Response<Body> {
         let ConsoleState { handle, apis, history, .. } = &*self.state;
-        let Some((method, path)) = apis.first().and_then(|(api, _)| status_request(*api)) else {
-            return not_found();
-        };
         let after = request.uri().query().and_then(|query| query.strip_prefix("after=")?.parse().ok());
-        *request.method_mut() = method;
-        let status_response = self.forward(0, Uri::from_static(path), request).await;
+        let status_response = match apis.first().and_then(|(api, _)| status_request(*api)) {
+            Some((method, path)) => {
+                *request.method_mut() = method;
+                self.forward(0, Uri::from_static(path), request).await
+            }
+            // The Colonies API has no request that a password could authorize.
+            None => {
+                let Some(admin) = self.state.client_port.first() else { return not_found() };
+                *request.uri_mut() = Uri::from_static("/quorate/v1/status");
+                guard::into_opaque_response(admin.thread_handler(&self.stopping).call(request).await)
+            }
+        };
         if status_response.status() != StatusCode::OK {
             return status_response;
         }

@@ -28,7 +28,8 @@ impl ApiBinder for ConsoleApiBinder {
     fn bind(&self, member: &RunningMember) -> Result<(), StartError> {
         self.inner.bind(member)?;
         let apis = self.port_apis.iter().flat_map(ApiSet::current).collect();
-        self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), apis))]);
+        let client_port = self.port_apis.first().cloned().unwrap_or_default();
+        self.console_apis.replace(vec![Arc::new(WebConsole::new(member.handle(), apis, client_port))]);
         Ok(())
     }
 }

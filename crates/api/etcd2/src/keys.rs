@@ -297,6 +297,15 @@ impl Etcd2Thread {
         &self,
         command: &tree::Command,
     ) -> Result<AppliedResult<tree::TreeResult>, Error> {
+        self.propose_as(None, command).await
+    }
+
+    /// Like [`Self::propose`], with the user for the audit log if the command does not name one.
+    pub(super) async fn propose_as(
+        &self,
+        user: Option<&str>,
+        command: &tree::Command,
+    ) -> Result<AppliedResult<tree::TreeResult>, Error> {
         self.check_quota(command)?;
         // Set the initial index before the first change, because the startup task that does so may not have
         // finished.
@@ -304,7 +313,9 @@ impl Etcd2Thread {
             let init_result = self.handle().propose::<Tree>(tree::encode(&begin)).await;
             init_result.map_err(|error| Error::from(error).at_index(self.index()))?;
         }
+        let record = super::audit::begin(user, command);
         let result = fairness::propose::<Tree>(self.handle(), tree::encode(command)).await;
+        super::audit::finish(record, &result);
         result.map_err(|error| Error::from(error).at_index(self.index()))
     }
 

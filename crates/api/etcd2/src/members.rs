@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::{Method, Response, StatusCode, request};
+use quorate_admin::audit::change_membership;
 use quorate_ids::MemberId;
 use quorate_net::HttpStatus as _;
 use quorate_net::forms::media_type;
@@ -57,8 +58,12 @@ impl Etcd2Thread {
     pub(super) async fn handle_members(&self, head: &request::Parts, body: RequestBody) -> Response<Body> {
         let subpath = head.uri.path()["/v2/members".len()..].trim_start_matches('/');
         let is_change = [Method::POST, Method::PUT, Method::DELETE].contains(&head.method);
-        if is_change && let Err(error) = self.authorize_linearizable(head, &RequiredPermission::Root).await {
-            return message_response(error.status(), &error.cause);
+        let mut user = None;
+        if is_change {
+            match self.authorize_linearizable(head, &RequiredPermission::Root).await {
+                Ok(authorization) => user = authorization.user,
+                Err(error) => return message_response(error.status(), &error.cause),
+            }
         }
         if is_change && self.handle().feed().enforced_auth_revision() != quorate_models::AuthRevision(0) {
             let reason =
@@ -68,9 +73,9 @@ impl Etcd2Thread {
         let response = match head.method {
             Method::GET => self.list_members(subpath),
             // The rest of the path is ignored, as in etcd.
-            Method::POST => self.add_member(head, body).await,
+            Method::POST => self.add_member(head, user.as_deref(), body).await,
             Method::PUT | Method::DELETE if !subpath.is_empty() => {
-                self.change_member(head, subpath, body).await
+                self.change_member(head, user.as_deref(), subpath, body).await
             }
             Method::PUT | Method::DELETE => Ok(method_not_allowed()),
             _ => return not_allowed("GET,POST,DELETE,PUT"),
@@ -101,13 +106,14 @@ impl Etcd2Thread {
     async fn add_member(
         &self,
         head: &request::Parts,
+        user: Option<&str>,
         body: RequestBody,
     ) -> Result<Response<Body>, StatusError> {
         let peer_urls = peer_urls(head, body, &self.body_reservation(head)).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
         let id = member_id(&peer_urls, &self.shared.config.initial_cluster_token, Some(now));
         let add = MembershipRequest::Add { id, name: String::new(), peer_urls, is_learner: false };
-        let members = self.handle().change_membership(add).await?;
+        let members = change_membership(self.handle(), super::audit::API, user, add).await?;
         let added = members.iter().find(|member| member.id == id);
         let added = added.ok_or_else(|| {
             StatusError(
@@ -121,6 +127,7 @@ impl Etcd2Thread {
     async fn change_member(
         &self,
         head: &request::Parts,
+        user: Option<&str>,
         id_hex: &str,
         body: RequestBody,
     ) -> Result<Response<Body>, StatusError> {
@@ -134,7 +141,7 @@ impl Etcd2Thread {
                 peer_urls: peer_urls(head, body, &self.body_reservation(head)).await?,
             }
         };
-        match self.handle().change_membership(request).await {
+        match change_membership(self.handle(), super::audit::API, user, request).await {
             Ok(_) => {
                 let mut response = Response::new(Body::empty());
                 *response.status_mut() = StatusCode::NO_CONTENT;

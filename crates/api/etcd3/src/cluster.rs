@@ -7,7 +7,7 @@ use quorate_ids::{MemberId, Revision};
 use quorate_replica::membership::member_id;
 use quorate_replica::{Member, MembershipRequest};
 
-use super::Etcd3Thread;
+use super::access::CallContext;
 use super::call::UnaryResponse;
 use super::errors::{BAD_MEMBER_URLS, Status};
 
@@ -41,7 +41,7 @@ fn check_urls(urls: &[String]) -> Result<(), Status> {
     if urls.is_empty() || !urls.iter().all(is_valid) { Err(BAD_MEMBER_URLS) } else { Ok(()) }
 }
 
-impl Etcd3Thread {
+impl CallContext<'_> {
     pub(super) async fn member_list(&self, request: &pb::MemberListRequest) -> Result<UnaryResponse, Status> {
         if request.linearizable {
             self.handle().read_index().await?;
@@ -65,14 +65,10 @@ impl Etcd3Thread {
             peer_urls: request.peer_ur_ls,
             is_learner: request.is_learner,
         };
-        let members = self.handle().change_membership(add).await?;
-        let member = members.iter().find(|member| member.id == id).map(member_message);
+        let members = self.change_members(add).await?;
+        let member = members.iter().find(|member| member.id == id.0).cloned();
         let header = Some(self.header(Revision::ZERO));
-        Ok(UnaryResponse::message(&pb::MemberAddResponse {
-            header,
-            member,
-            members: member_messages(&members),
-        }))
+        Ok(UnaryResponse::message(&pb::MemberAddResponse { header, member, members }))
     }
 
     pub(super) async fn member_remove(
@@ -108,7 +104,11 @@ impl Etcd3Thread {
     }
 
     async fn change_members(&self, request: MembershipRequest) -> Result<Vec<pb::Member>, Status> {
-        Ok(member_messages(&self.handle().change_membership(request).await?))
+        let user = self.user_name();
+        Ok(member_messages(
+            &quorate_admin::audit::change_membership(self.handle(), "etcd3", user.as_deref(), request)
+                .await?,
+        ))
     }
 }
 

@@ -151,7 +151,14 @@ impl CallContext<'_> {
         if !self.handle().status().is_leader {
             return Err(MembershipRejection::NotLeader.into());
         }
-        self.handle().transfer_leadership(MemberId(request.target_id)).await?;
+        let to = MemberId(request.target_id);
+        let record = quorate_net::audit::change(
+            "etcd3",
+            self.user_name().as_deref(),
+            "leader.transfer",
+            to.to_string(),
+        );
+        record.finish(self.handle().transfer_leadership(to).await)?;
         Ok(UnaryResponse::message(&pb::MoveLeaderResponse { header: None }))
     }
 

@@ -116,18 +116,16 @@ impl CallContext<'_> {
                 let tables = self.handle().store().read();
                 let state = users_state(&tables);
                 if state.enabled != caller.is_some()
-                    || caller.is_some_and(|caller| caller.revision != state.revision)
+                    || caller.as_ref().is_some_and(|caller| caller.revision != state.revision)
                 {
                     continue;
                 }
                 (state.revision, plan(&tables, &state)?)
             };
             let Some(change) = change else { return Ok(()) };
-            match self.shared.propose_as(None, &Command::ChangeUsers { auth_revision, change }).await? {
-                KeysResult::UsersChanged { current, .. } => {
-                    tracing::info!(revision = current.0, "users or roles changed");
-                    return Ok(());
-                }
+            let user = caller.as_ref().map(|caller| caller.name.as_str());
+            match self.shared.propose_as(None, user, &Command::ChangeUsers { auth_revision, change }).await? {
+                KeysResult::UsersChanged { .. } => return Ok(()),
                 KeysResult::StaleAuth { .. } => {}
                 KeysResult::Rejected { error, .. } => return Err(error.into()),
                 other => return Err(super::kv::unexpected_result(&other)),
@@ -151,8 +149,33 @@ impl CallContext<'_> {
         .await
     }
 
+    /// Exchanges a password for a token.
+    ///
+    /// Without a quorum, the password is checked against this member's own records, so that an operator can still
+    /// diagnose it. If the password has been changed elsewhere, the token stops working once this member learns
+    /// of that, exactly as a token that was issued earlier does.
     async fn authenticate(&self, request: &pb::AuthenticateRequest) -> Result<UnaryResponse, Status> {
-        self.handle().read_index().await?;
+        if quorate_admin::health::confirm_quorum(self.handle()).await.is_ok() {
+            return self.issue_token(request).await;
+        }
+        match self.issue_token(request).await {
+            // This member may merely lag behind the creation of the user, so an election gets time to finish.
+            Err(rejection) if rejection == AUTH_FAILED => {
+                match tokio::time::timeout(
+                    2 * self.shared.config.election_timeout,
+                    self.handle().read_index(),
+                )
+                .await
+                {
+                    Ok(Ok(_)) => self.issue_token(request).await,
+                    _ => Err(super::errors::NO_LEADER),
+                }
+            }
+            result => result,
+        }
+    }
+
+    async fn issue_token(&self, request: &pb::AuthenticateRequest) -> Result<UnaryResponse, Status> {
         let access = &self.shared.access;
         let Some(lookup) = access.lookup_user(self.handle(), &request.name) else {
             return Err(AUTH_NOT_ENABLED);
@@ -188,7 +211,9 @@ impl CallContext<'_> {
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let change = UsersChange::Enable { secret: user_records::secret()? };
             let command = Command::ChangeUsers { auth_revision: caller.revision, change };
-            if let KeysResult::Rejected { error, .. } = self.shared.propose_as(None, &command).await? {
+            if let KeysResult::Rejected { error, .. } =
+                self.shared.propose_as(None, Some(&caller.name), &command).await?
+            {
                 return Err(error.into());
             }
             // Another member may have generated the secret concurrently, so read the one that took effect.

@@ -97,6 +97,10 @@ impl Caller {
         Self { revision, auth_mode: AuthMode::Node, ..Self::default() }
     }
 
+    pub fn is_node(&self) -> bool {
+        self.auth_mode == AuthMode::Node
+    }
+
     pub fn revision(&self) -> AuthRevision {
         self.revision
     }
@@ -454,7 +458,10 @@ impl CallContext {
         let mut caller = Arc::clone(&self.caller);
         for _ in 0..ATTEMPTS_MAX {
             let authorization = Authorization { revision: caller.revision, user: caller.name.clone() };
-            match self.propose_authorized(&authorization, command).await? {
+            let record = self.audit_command(command);
+            let result = self.propose_authorized(&authorization, command).await;
+            super::audit::finish_command(record, &result);
+            match result? {
                 StreamsResult::StaleAuth { .. } => {}
                 result => return Ok(result),
             }

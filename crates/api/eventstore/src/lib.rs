@@ -20,6 +20,7 @@
 mod access;
 mod appending;
 mod atom;
+mod audit;
 mod batches;
 pub mod bootstrap;
 mod deleting;
@@ -228,6 +229,10 @@ impl EventStore {
 impl Api for EventStore {
     fn kind(&self) -> Option<ApiKind> {
         Some(ApiKind::EventStore)
+    }
+
+    fn list_new_user(&self, name: &str) -> Option<std::pin::Pin<Box<dyn Future<Output = ()> + Send>>> {
+        Some(Box::pin(users::list_new_user(Arc::clone(&self.shared), name.to_owned())))
     }
 
     fn thread_handler(&self, stopping: &ShutdownSignal) -> Arc<dyn ApiHandler> {

@@ -43,7 +43,7 @@ struct NodeStatistic {
 impl EventStoreState {
     /// Permanently removes a node from the cluster. It is identified by its `instanceId` or its client
     /// address.
-    async fn remove_node(&self, node_name: &str) -> Result<(), EventStoreError> {
+    async fn remove_node(&self, node_name: &str, user: Option<&str>) -> Result<(), EventStoreError> {
         self.read_index().await?;
         let is_named = |node: &NodeInfo| {
             node_name == id_text(&node.instance_id())
@@ -54,7 +54,13 @@ impl EventStoreState {
                 format!("node {node_name:?} does not exist; /gossip lists the instanceId of each node");
             return Err(grpc::Status::with(Code::NotFound, message).into());
         };
-        self.handle.change_membership(MembershipRequest::Remove { id }).await?;
+        quorate_admin::audit::change_membership(
+            &self.handle,
+            "eventstore",
+            user,
+            MembershipRequest::Remove { id },
+        )
+        .await?;
         Ok(())
     }
 
@@ -189,7 +195,7 @@ impl CallContext {
             (&Method::POST, ["node", "resign"]) => self.resign().await?,
             (&Method::DELETE, ["node", node_name]) => {
                 self.authorize(&[Requirement::Group(ADMINS)]).await?;
-                self.remove_node(node_name).await?;
+                self.remove_node(node_name, self.caller.name.as_deref()).await?;
             }
             (&Method::POST, ["shutdown"]) => self.shut_down(),
             // Nothing needs reloading, because certificates are reread automatically when they change.

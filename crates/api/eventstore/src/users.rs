@@ -100,14 +100,26 @@ fn check_other_admin_exists(tables: &Tables, state: &UsersState, login: &str) ->
 /// Proposes a change to users. Returns false if the auth revision is no longer `auth_revision`.
 async fn propose_users_change(
     handle: &MemberHandle,
+    user: Option<&str>,
     auth_revision: AuthRevision,
     change: UsersChange,
 ) -> Result<bool, EventStoreError> {
-    let command = keys::encode(&keys::Command::ChangeUsers { auth_revision, change });
-    match handle.propose::<Keys>(command).await?.reply {
+    let command = keys::Command::ChangeUsers { auth_revision, change };
+    let record = quorate_admin::audit::KeysAudit::begin(handle, "eventstore", user, &command);
+    let result = handle.propose::<Keys>(keys::encode(&command)).await;
+    record.finish(&result);
+    match result?.reply {
         keys::KeysResult::UsersChanged { .. } => Ok(true),
         keys::KeysResult::Rejected { error, .. } => Err(EventStoreError::invalid(error.to_string())),
         _ => Ok(false),
+    }
+}
+
+/// Appends a user whom the admin API created to the `$users` stream.
+pub(super) async fn list_new_user(shared: std::sync::Arc<EventStoreState>, login: String) {
+    let call = CallContext { caller: Caller::default().into(), shared };
+    if let Err(error) = call.append_to_users_stream(&login).await {
+        tracing::warn!(login, error = %error.status.message, "the user exists, but is not listed in the stream $users");
     }
 }
 
@@ -157,7 +169,7 @@ impl CallContext {
                 }
                 (state.revision, build_change(&tables, &state)?)
             };
-            if propose_users_change(&self.handle, auth_revision, change).await? {
+            if propose_users_change(&self.handle, caller.name.as_deref(), auth_revision, change).await? {
                 return Ok(());
             }
         }
@@ -497,7 +509,7 @@ impl CallContext {
                 UsersChange::Enable { secret: Bytes::copy_from_slice(secret.as_flattened()) }
             }
         };
-        if propose_users_change(&self.handle, state.revision, change).await? {
+        if propose_users_change(&self.handle, None, state.revision, change).await? {
             match missing {
                 Some((name, ..)) => self.append_to_users_stream(name).await?,
                 None => {

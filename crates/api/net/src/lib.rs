@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod audit;
 pub mod fairness;
 pub mod forms;
 pub mod grpc;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use quorate_admin::{AdminConfig, ColoniesPorts, Mode};
 use quorate_net::listener::WebRules;
 use quorate_tls::TlsSettings;
 
@@ -70,6 +71,8 @@ pub struct ServerConfig {
     /// The address of the web console: `HOST:PORT`, `PORT`, or `true` for the default. Empty or `false`
     /// disables the console.
     pub console: String,
+    /// The settings of the admin API, which all client ports serve.
+    pub admin: AdminConfig,
 }
 
 impl ServerConfig {
@@ -96,6 +99,7 @@ impl ServerConfig {
             traces: None,
             api_ports: Vec::new(),
             console: String::new(),
+            admin: AdminConfig::default(),
         }
     }
 

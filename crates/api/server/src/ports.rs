@@ -20,6 +20,9 @@ use crate::validation::{ConfigError, ValidatedConfig};
 /// The interval used when keep-alive pings are disabled by a configured interval of zero.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
+/// The name of the setting that identifies the ports of [`ApiPort::admin`].
+pub const ADMIN_PORT_SETTING: &str = "listen-admin-urls";
+
 type ApiFactory = dyn Fn(&MemberHandle, &ValidatedConfig) -> PortServices + Send + Sync;
 
 /// What an [`ApiPort`] serves.
@@ -75,6 +78,12 @@ impl ApiPort {
     #[must_use]
     pub fn protocol_url(self, url: Option<String>) -> Self {
         Self { protocol_url: url, ..self }
+    }
+
+    /// Creates ports that serve only the admin API, health checks and metrics. Their setting name is
+    /// [`ADMIN_PORT_SETTING`].
+    pub fn admin(urls: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self::new(ADMIN_PORT_SETTING, urls, |_, _| quorate_admin::AdminPortMarker)
     }
 
     /// Gives these ports their own TLS settings instead of those of the other client ports.

@@ -13,6 +13,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_admin::AdminPorts;
+use quorate_admin::audit::AuditLog;
 use quorate_admin::certificates::CertificateExpiryCollector;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::{ListenAddress, MemberHandle, RunningMember, ShutdownDrain, with_current_subscriber};
@@ -22,7 +24,7 @@ use crate::authentication::AuthenticationGate;
 use crate::config::ServerConfig;
 use crate::data_dir::DataDirError;
 use crate::marker::MarkerError;
-use crate::ports::{ApiPort, BoundAddrs, add_api_ports, listen_config};
+use crate::ports::{ADMIN_PORT_SETTING, ApiPort, BoundAddrs, add_api_ports, listen_config};
 pub use crate::supervisor::HandleSource;
 use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::tls;
@@ -137,8 +139,28 @@ pub struct Server {
     gate: Option<AuthenticationGate>,
     // Field order matters on drop: the ports must close before the member stops.
     serving: RunningListener,
+    audit: AuditLogCloser,
     supervisor: MemberSupervisor,
     exporter: Option<TraceExporter>,
+}
+
+/// Writes the last audit records when it is dropped.
+struct AuditLogCloser(Arc<AuditLog>);
+
+impl Drop for AuditLogCloser {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// Attaches the audit log to the listener, and returns the ports on which to install the admin API.
+fn admin_ports(validated: &ValidatedConfig, listen: &mut ListenConfig) -> AdminPorts {
+    let (config, audit) = (&validated.config, Arc::clone(&validated.audit));
+    listen.audit = Some(audit.clone());
+    let has_other_apis = config.api_ports.iter().any(|port| port.setting != ADMIN_PORT_SETTING);
+    let mut admin = config.admin.clone();
+    admin.requires_auth |= config.authentication.is_some();
+    AdminPorts::new(listen, admin, audit, &config.client_tls, has_other_apis)
 }
 
 impl Server {
@@ -183,9 +205,10 @@ impl Server {
         };
         let client_acceptors = listen.ports.iter().filter_map(|port| port.tls.clone()).collect();
         let expiries = CertificateExpiryCollector::new(client_acceptors, member.peer_tls.acceptor.clone());
+        let admin = admin_ports(&validated, &mut listen);
         let api_binder = Box::new(move |member: &RunningMember| {
             expiries.register(&member.handle());
-            api_binder.bind(member)
+            api_binder.bind(member).map(|()| admin.serve(&member.handle()))
         });
         listen.traces = exporter.as_ref().map(TraceExporter::traces);
         let scheme =
@@ -220,6 +243,7 @@ impl Server {
             peers,
             gate,
             serving,
+            audit: AuditLogCloser(validated.audit),
             supervisor,
             exporter,
         })
@@ -358,14 +382,14 @@ impl Server {
     pub async fn shutdown(self) {
         let (done, finished) = tokio::sync::oneshot::channel();
         let stop = move || {
-            let Self { serving, supervisor, exporter, .. } = self;
+            let Self { serving, audit, supervisor, exporter, .. } = self;
             let member = supervisor.release();
             let mut drain = member.as_ref().map(|member| member.handle().shutdown_drain());
             serving.stop_with(|| drain.iter_mut().for_each(ShutdownDrain::poll));
             if let Some(member) = member {
                 member.stop();
             }
-            drop(exporter);
+            drop((audit, exporter));
             let _ = done.send(());
         };
         // Stopping joins threads, so it runs on its own thread to avoid blocking the host's runtime.

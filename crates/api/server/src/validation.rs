@@ -5,8 +5,10 @@
 //! - Validation opens no port and changes nothing on disk.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_admin::audit::{AUDIT_DIR, AuditLog};
 use quorate_member::{LOCK_FILE, PeerTls, RESTORED_FILE};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
@@ -193,6 +195,7 @@ impl ServerConfig {
             bodies: BodyBudget::new(BODIES_BYTES_MAX.max(BODY_BUDGET_FACTOR * self.member.request_bytes_max)),
             listen_apis: self.check_api_ports()?,
             console: None,
+            audit: Arc::new(AuditLog::new(self.member.data_dir.as_deref(), &self.member.name)),
         };
         Ok(ValidatedConfig { console: ConsoleAddress::check(&validated)?, ..validated })
     }
@@ -227,9 +230,9 @@ impl ServerConfig {
             return false;
         }
         // A failed start leaves behind generated certificates, the lock file and the bootstrap vote. These do
-        // not count as data.
+        // not count as data, and neither does the audit log.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {
-            let mut leftovers = [tls::GENERATED_CERTS_DIR, LOCK_FILE, quorate_member::MOVED_FILE]
+            let mut leftovers = [tls::GENERATED_CERTS_DIR, LOCK_FILE, quorate_member::MOVED_FILE, AUDIT_DIR]
                 .into_iter()
                 .chain(BOOTSTRAP_VOTE_FILES);
             entry.map_or(true, |entry| leftovers.all(|name| entry.file_name() != name))
@@ -306,6 +309,8 @@ pub struct ValidatedConfig {
     /// The listen addresses of each of [`ServerConfig::api_ports`], in the same order.
     pub listen_apis: Vec<ListenAddresses>,
     pub console: Option<ConsoleAddress>,
+    /// The audit log, which all ports share.
+    pub audit: Arc<AuditLog>,
 }
 
 impl ValidatedConfig {

@@ -25,14 +25,24 @@ impl MemberHandle {
         let (status, (syncs, sync_time)) = (self.status(), self.metrics().log_syncs());
         let full = || status.no_space.then(|| "the disk is full".to_owned());
         let event_position = streams::last_position(&self.store().read());
+        let checkpoint = || status.is_checkpoint_failing.then(|| "its checkpoints are failing".to_owned());
+        let paused = status.paused.as_ref().map(ToString::to_string);
+        let stall = self.check_progress().err().map(|stall| stall.to_string());
         PeerStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            problem: status.failed.clone().or_else(full).unwrap_or_default(),
+            problem: status
+                .failed
+                .clone()
+                .or(paused)
+                .or(stall)
+                .or_else(full)
+                .or_else(checkpoint)
+                .unwrap_or_default(),
             committed: status.committed.0,
             applied: status.applied.0,
             free_bytes: free.ok().flatten().flatten().unwrap_or(u64::MAX),
             resident_bytes: process::memory().resident_bytes,
-            data_bytes: keys::data_bytes(&self.store().read()),
+            data_bytes: self.try_read_tables(keys::data_bytes).await.unwrap_or_default(),
             syncs,
             sync_micros: sync_time.as_micros() as u64,
             event_position,

@@ -255,7 +255,7 @@ async fn eventstore_node_checks_the_host_header_only_for_browsers() {
             "evil\r\nOrigin: null\r\nContent-Type: application/grpc",
             421,
         ),
-        ("GET /admin/backup", "evil\r\nAccept-Language: *", 421),
+        ("GET /quorate/v1/backup", "evil\r\nAccept-Language: *", 421),
         ("POST /admin/shutdown", "localhost\r\nOrigin: http://evil", 403),
         ("GET /info", "any", 200),
         ("GET /info", "any\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors", 200),

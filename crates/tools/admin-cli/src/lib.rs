@@ -1,11 +1,16 @@
 //! Administrative commands of the `quorate` binary.
 //!
-//! [`doctor`] diagnoses a machine or a running cluster, [`cluster`] reports the status of all members, and
-//! [`migrate`] imports the data of etcd, Colonies or Event Store.
+//! [`status`], [`member`], [`users`], [`audit`] and [`cluster`] are clients of the admin API. [`doctor`] diagnoses
+//! a machine or a running cluster, and [`migrate`] imports the data of etcd, Colonies or Event Store.
 
 #![forbid(unsafe_code)]
 
+pub mod audit;
 pub mod cluster;
 pub mod doctor;
 mod eventstore;
+pub mod member;
 pub mod migrate;
+mod session;
+pub mod status;
+pub mod users;

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
-use quorate_admin_cli::{cluster, doctor, migrate};
+use quorate_admin_cli::{audit, cluster, doctor, member, migrate, status, users};
 use quorate_api_etcd2::settings as etcd2;
 use quorate_api_etcd3::settings::{self as flags, ValueKind};
 use quorate_backup::{backup, dump_log, restore};
@@ -113,6 +113,12 @@ fn tree() -> Command {
                     text("log-level", "LEVEL", "debug, info, warn or error").default_value("warn"),
                 ])
                 .after_help(dev::USAGE),
+            as_subcommand(status::StatusArgs::command(), "status"),
+            as_subcommand(member::MemberArgs::command(), "member"),
+            as_subcommand(users::UserArgs::command(), "user"),
+            as_subcommand(users::RoleArgs::command(), "role"),
+            as_subcommand(users::AuthArgs::command(), "auth"),
+            as_subcommand(audit::AuditArgs::command(), "audit"),
             as_subcommand(ctl::CtlArgs::command(), "ctl"),
             as_subcommand(contexts::ContextArgs::command(), "context"),
             as_subcommand(gateway::GatewayArgs::command(), "gateway"),

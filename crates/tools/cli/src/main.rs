@@ -1,6 +1,7 @@
 //! The `quorate` binary.
 //!
-//! The exit status is 0 on success, 1 on failure, and 2 for an invalid command line.
+//! The exit status is 0 on success, 1 on failure, and 2 for an invalid command line. The administrative commands
+//! have further ones, which `docs/admin-cli.md` lists.
 
 #![deny(unsafe_code)]
 
@@ -14,7 +15,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate_admin_cli::{cluster, doctor, migrate};
+use quorate_admin_cli::{audit, cluster, doctor, member, migrate, status, users};
 use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::connection::contexts;
@@ -35,7 +36,13 @@ Commands:
   colonies     run or manage a Colonies server; accepts the Colonies CLI's commands
   eventstore   run one node for Event Store and KurrentDB clients; accepts their server options
   dev          run a three-member cluster in this process, for experiments
-  ctl          read and write keys, hold leases and locks, manage members
+  status       show the quorum, the leader and the state of each member
+  member       list, add, remove, promote and replace members
+  user         manage users and their passwords
+  role         manage roles and their permissions
+  auth         enable or disable authentication
+  audit        show who changed members, users and settings, and who deleted what
+  ctl          read and write keys, hold leases and locks; accepts etcdctl's commands
   context      save the endpoints and credentials of a cluster under a name
   doctor       diagnose a host or a running cluster, and suggest fixes
   gateway      forward TCP connections to the members of a cluster; accepts etcd's flags
@@ -100,6 +107,12 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "colonies" => colonies::main(rest),
         "eventstore" => eventstore::main(rest),
         "dev" => dev::main(rest),
+        "status" => status::main(rest),
+        "member" => member::main(rest),
+        "user" => users::user_main(rest),
+        "role" => users::role_main(rest),
+        "auth" => users::auth_main(rest),
+        "audit" => audit::main(rest),
         "ctl" => ctl::main(rest),
         "context" => contexts::main(rest),
         "doctor" => doctor::main(rest),
@@ -129,6 +142,9 @@ fn help(topics: &[String]) -> ExitCode {
         Some("balsa") => print::text(balsa::USAGE),
         Some("eventstore") => print::text(&quorate_api_eventstore::settings::page()),
         Some("dev") => print::text(dev::USAGE),
+        Some(command @ ("status" | "member" | "user" | "role" | "auth" | "audit")) => {
+            run(command, &[&topics[1..], &["--help".to_owned()]].concat())
+        }
         Some(
             command @ ("init" | "start" | "colonies" | "context" | "ctl" | "doctor" | "gateway" | "cluster"
             | "migrate" | "backup" | "restore" | "dump-log" | "completions" | "man"),

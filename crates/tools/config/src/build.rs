@@ -18,7 +18,7 @@ use quorate_member::CLUSTER_TOKEN_DEFAULT;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_server::advertised::api_attribute;
 use quorate_server::authentication::RequiredAuthentication;
-use quorate_server::config::{ConnectionLimits, ServerConfig};
+use quorate_server::config::{AdminConfig, ConnectionLimits, Mode, ServerConfig};
 use tokio::sync::Notify;
 
 use crate::addresses::{tcp_address, without_scheme};
@@ -197,11 +197,30 @@ impl Config {
                 instance_id: self.tracing.instance_id.clone(),
                 sampled_per_million: self.tracing.sampling_rate,
             }),
+            admin: self.admin_config(),
             api_ports: others.iter().map(|api| self.api_port(*api, stop)).collect(),
             console: match self.serves(Api::Console) {
                 true => without_scheme(&self.listen_urls(Api::Console)[0]).to_owned(),
                 false => String::new(),
             },
+        }
+    }
+
+    fn admin_config(&self) -> AdminConfig {
+        let gossip = &self.eventstore.gossip;
+        // The mode determines how a new member joins.
+        let mode = match self.etcd2.machine.enabled {
+            true => Mode::Etcd2,
+            false if gossip.domain.is_some() || !gossip.seeds.is_empty() => Mode::EventStore,
+            false => Mode::Start,
+        };
+        let is_closed = mode == Mode::Etcd2 && self.cluster.admit == Default::default();
+        AdminConfig {
+            mode,
+            requires_auth: self.eventstore.admin_password.is_some(),
+            trusts_local_clients: !is_closed && !self.peer_tls().requires_client_certs(),
+            bcrypt_cost: self.auth.bcrypt_cost,
+            ..AdminConfig::default()
         }
     }
 

@@ -26,7 +26,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-pub use endpoint::query_concurrently;
+pub use endpoint::{format_bytes, query_concurrently};
 pub use printer::{OutputArgs, OutputFormat, Printer};
 use quorate_command::command_line::{is_broken_pipe, parse_and_run, report_error};
 pub use quorate_command::connection::{ConnectionArgs, ConnectionSettings, environment};

@@ -4,10 +4,19 @@
 
 #![forbid(unsafe_code)]
 
+mod accounts;
+mod cluster;
 mod error;
 
 use serde::{Deserialize, Serialize};
 
+pub use accounts::{
+    AuthSetting, KeyAccess, KeyPermission, NewUser, RoleInfo, RoleUpdate, UserInfo, UserUpdate,
+};
+pub use cluster::{
+    Alarm, AuditPage, AuditRecord, ClusterStatus, MemberReport, MemberState, MemberStatus, MembershipChange,
+    Mode, NewMember,
+};
 pub use error::{AdminError, ErrorBody, ErrorCode};
 
 /// The prefix of all paths of the admin API.

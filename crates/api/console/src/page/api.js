@@ -107,7 +107,8 @@ export async function signIn({ name, password }) {
   const before = session.user;
   session.user = { name, password };
   try {
-    if (session.about.apis[0] === "eventstore") await send("eventstore/users/$current");
+    // Reading a user needs a quorum, and the statistics do not.
+    if (session.about.apis[0] === "eventstore") await send(session.about.hasLeader ? "eventstore/users/$current" : "eventstore/stats");
     if (session.about.apis[0] === "balsa") await send("balsa/status");
   } catch (error) {
     session.user = before;

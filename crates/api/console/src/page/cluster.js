@@ -26,7 +26,7 @@ const CHARTS = [
 
 async function load(before) {
   const known = before?.samples ?? [];
-  const { cluster, samples } = await json(`cluster?after=${known.at(-1)?.at ?? 0}`, { api: session.about.apis[0] });
+  const { cluster, samples } = await json(`cluster?after=${known.at(-1)?.at ?? 0}`, { api: session.about.apis[0].replace("colonies", "admin") });
   cluster.members.sort((a, b) => a.name.localeCompare(b.name));
   const all = [...known, ...samples];
   return { cluster, samples: all.filter((sample) => all.at(-1).at - sample.at < HOUR_MS) };
@@ -42,15 +42,18 @@ function overview({ cluster, samples }) {
   const voters = members.filter((member) => !member.isLearner);
   const reachable = voters.filter((member) => member.version).length;
   const isHealthy = !cluster.alarms.length && members.every((member) => member.version && !member.trouble);
-  const outage = 2 * reachable <= voters.length ? "No quorum" : "No leader";
-  const [state, tone] = !cluster.leader ? [outage, "bad"] : isHealthy ? ["Healthy", "good"] : ["Degraded", "warn"];
+  // A follower keeps naming a leader for a moment after it has lost its connections.
+  const lacksMajority = 2 * voters.filter((member) => (cluster.leader ? member.isConnected : member.version)).length <= voters.length;
+  const outage = lacksMajority ? "No quorum" : !cluster.leader && "No leader";
+  const [state, tone] = outage ? [outage, "bad"] : isHealthy ? ["Healthy", "good"] : ["Degraded", "warn"];
   const tiles = {
     State: html`<span class=${tone}>${state}</span>`,
     Leader: nameOf(cluster.leader) ?? NONE,
     "Reachable voters": `${reachable} of ${voters.length}`,
     Term: number(cluster.term),
     "Commit index": number(cluster.committed),
-    Alarms: cluster.alarms.length || "None",
+    // Without a quorum, this member may not have received the latest alarms.
+    Alarms: cluster.alarms.length || (outage ? "Unknown" : "None"),
   };
   return html`
     ${properties(tiles, "tiles")}

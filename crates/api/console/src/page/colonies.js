@@ -65,7 +65,8 @@ function Logs({ query: { text = "", executor } }) {
   return [
     search("Text in logs", text, "Search", (text) => go("colonies", { view: "logs", text })),
     // A search reads many logs, so it is not refreshed automatically.
-    card(executor ? `Latest logs of ${executor}` : "Latest logs of the past 30 days", loaded(useLoaded(load, [], executor ? 3000 : 0), logTable)),
+    card(executor ? `Latest logs of ${executor}` : "Latest logs of the past 30 days", loaded(useLoaded(load, [], executor ? 3000 : 0),
+      (logs) => logTable(logs, LISTED_MAX, executor ? "No logs." : "No logs of the past 30 days match."))),
   ];
 }
 

@@ -31,7 +31,7 @@ function Listing({ page, query: { prefix = "", from = "", live } }) {
     ...(space.history && { "#Version": (row) => row.version, Lease: (row) => row.lease && leaseLink(row.lease) }),
   };
   const list = ({ rows, next, count }) =>
-    card(count ? pluralize(count, "key") : "Keys", table(rows, columns, "No keys have this prefix."),
+    card(count ? pluralize(count, "key") : "Keys", table(rows, columns, from ? "No further keys." : (space.emptyListing ?? "No keys have this prefix.")),
       next && button("Next page", () => go(name, { prefix, from: escaped(next) })));
   const watch = space.watch && button(live ? "Stop watching" : "Watch", () => go(name, { prefix, live: !live }));
   return [

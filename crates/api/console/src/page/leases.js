@@ -7,9 +7,12 @@ import { changeButton } from "./dialog.js";
 import { NONE, pluralize, duration, number } from "./format.js";
 import { useLoaded } from "./hooks.js";
 import { entry, range } from "./spaces.js";
-import { anchor, button, card, code, go, heading, html, loaded, search, table } from "./views.js";
+import { anchor, button, card, code, go, heading, html, loaded, note, search, table } from "./views.js";
 
 const PAGE = 50;
+/** The limits on the leases that are searched for locks, and on the locks that are listed. Each takes a request. */
+const SEARCHED_MAX = 1000;
+const LOCKS_MAX = 200;
 
 const hex = (id) => BigInt(id).toString(16);
 export const leaseLink = (id) => html`<code>${anchor(hex(id), "leases", { id: hex(id) })}</code>`;
@@ -26,13 +29,28 @@ async function lock(prefix) {
   return kvs.map((holder) => ({ ...entry(holder), prefix, waiting: count - 1 }));
 }
 
+/** Like `Promise.all(items.map(get))`, with at most one page of requests in flight. */
+async function inBatches(items, get) {
+  const results = [];
+  for (let start = 0; start < items.length; start += PAGE) results.push(...(await Promise.all(items.slice(start, start + PAGE).map(get))));
+  return results;
+}
+
 async function load(idFilter, from) {
-  const ids = ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID).filter((id) => hex(id).includes(idFilter)).sort();
-  const leases = await Promise.all(ids.slice(from, from + PAGE).map((id) => lease(id).catch(ifDenied({ id }))));
+  const all = ((await etcd("lease/leases")).leases ?? []).map(({ ID }) => ID).sort();
+  const matching = all.filter((id) => hex(id).includes(idFilter));
+  const shown = matching.slice(from, from + PAGE);
+  // Any lease can hold a lock, so the search covers more than the leases on this page.
+  const searched = await inBatches([...new Set([...shown, ...all])].slice(0, SEARCHED_MAX), (id) => lease(id).catch(ifDenied({ id })));
   const queues = ({ id, keys = [] }) => keys.filter((key) => key.endsWith(`/${hex(id)}`)).map((key) => key.slice(0, -hex(id).length));
-  const prefixes = [...new Set(leases.flatMap(queues))].sort();
-  const locks = await Promise.all(prefixes.slice(0, PAGE).map((prefix) => lock(prefix).catch(ifDenied([]))));
-  return { count: ids.length, leases: leases.filter(({ left }) => left !== -1), locks: locks.flat(), isAll: Math.max(ids.length, prefixes.length) <= PAGE };
+  const prefixes = [...new Set(searched.flatMap(queues))].sort();
+  const locks = await inBatches(prefixes.slice(0, LOCKS_MAX), (prefix) => lock(prefix).catch(ifDenied(null)));
+  const gap =
+    (all.length > SEARCHED_MAX && `only ${number(SEARCHED_MAX)} of ${number(all.length)} leases were searched`) ||
+    (prefixes.length > LOCKS_MAX && `only ${LOCKS_MAX} of ${number(prefixes.length)} locks are shown`) ||
+    ((searched.some(({ keys }) => !keys) || locks.includes(null)) && "you may not read the keys of some leases");
+  const leases = searched.slice(0, shown.length).filter(({ left }) => left !== -1);
+  return { count: matching.length, leases, locks: locks.filter(Boolean).flat(), gap };
 }
 
 function revoke(title, id) {
@@ -64,9 +82,11 @@ const LEASES = {
 
 export function Leases({ page, query: { id = "", from = 0 } }) {
   const next = Number(from) + PAGE;
-  const show = ({ count, leases, locks, isAll }) => [
-    card("Locks and elections", table(locks, LOCKS, "No locks are held."), (id || !isAll) && html`<small>for the leases below, up to ${PAGE}</small>`),
-    card(pluralize(count, "lease"), table(leases, LEASES, "No leases."), count > next && button("Next page", () => go("leases", { id, from: next }))),
+  const incomplete = (gap) => note(`This list may be incomplete: ${gap}. "quorate ctl lock ls PREFIX" lists all locks under a prefix.`);
+  const show = ({ count, leases, locks, gap }) => [
+    card("Locks and elections", [(locks.length > 0 || !gap) && table(locks, LOCKS, "No locks are held."), gap && incomplete(gap)]),
+    card(pluralize(count, id ? "matching lease" : "lease"), table(leases, LEASES, count ? "No leases on this page." : id ? "No lease ID matches." : "No leases."),
+      count > next && button("Next page", () => go("leases", { id, from: next }))),
   ];
   return [
     heading(page.title),

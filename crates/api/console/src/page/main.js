@@ -85,7 +85,7 @@ function Console() {
   const { user } = session;
   const trouble = error
     ? "This member is not responding. Try the console of another member."
-    : !data.hasLeader && "This member has no leader. Stored data cannot be read or changed here until quorum is restored.";
+    : !data.hasLeader && "No quorum: this member has no leader. Nothing can be changed, and any data that is shown may be out of date.";
   return html`
     <aside>
       <a class="brand" href="#/cluster"><img src="icon.svg" alt="" />Quorate</a>

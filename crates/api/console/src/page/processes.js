@@ -10,6 +10,7 @@ import { anchor, badge, card, code, properties, go, html, link, loaded, note, se
 
 /** The maximum number of items that a list request returns. */
 export const LISTED_MAX = 100;
+const PROCESS_LOGS_MAX = 200;
 /** The name and badge tone of each state, indexed by state number. */
 export const STATES = [["waiting", ""], ["running", "busy"], ["successful", "good"], ["failed", "bad"], ["cancelled", "warn"]];
 
@@ -33,7 +34,8 @@ const LOGS = {
   Process: (log) => idLink("processes", log.processid),
   Message: (log) => html`<samp>${truncate(log.message, 4000)}</samp>`,
 };
-export const logTable = (logs) => table(logs, LOGS, "No logs.");
+/** `limit` is the number of entries that were requested. */
+export const logTable = (logs, limit, empty = "No logs.") => [table(logs, LOGS, empty), logs.length >= limit && note(`Only ${limit} entries are shown.`)];
 
 /**
  * Lists items by state. `view` is "processes" or "workflows", and `kind` is the message type that lists them.
@@ -59,7 +61,7 @@ export function Processes({ query }) {
 
 function Process({ processid }) {
   async function load() {
-    const [process, logs] = await Promise.all([call("getprocessmsg", { processid }), call("getlogsmsg", { processid, count: 200, latest: true })]);
+    const [process, logs] = await Promise.all([call("getprocessmsg", { processid }), call("getlogsmsg", { processid, count: PROCESS_LOGS_MAX, latest: true })]);
     const executorid = process.assignedexecutorid;
     const executor = executorid && (await call("getexecutorbyidmsg", { executorid }).then((item) => item.executorname, () => executorid));
     return { process, logs, executor };
@@ -74,7 +76,7 @@ function Process({ processid }) {
     return [
       card(truncate(spec.funcname) || "Process", properties({ ...lifecycleFacts(process), ...more }), cancel),
       Object.entries(lists).map(([title, list]) => list?.length > 0 && card(title, asJson(list))),
-      card("Latest logs", logTable(logs)),
+      card("Latest logs", logTable(logs, PROCESS_LOGS_MAX)),
       attributes?.length > 0 && card("Attributes", table(attributes, { Key: (item) => code(item.key), Value: (item) => code(item.value) })),
       card("Specification", asJson(spec)),
     ];

@@ -95,11 +95,12 @@ const rethrowConflict = (error) => Promise.reject(error.status === 412 ? conflic
 
 export const TREE = {
   isText: true,
+  emptyListing: "No visible keys have this prefix. The v2 API does not list names that start with an underscore.",
   async list(prefix) {
-    const directory = await json(treePath(directoryOf(prefix), "sorted=true")).catch(ifMissing(null));
+    const directory = await json(treePath(directoryOf(prefix), "sorted=true&quorum=true")).catch(ifMissing(null));
     return { rows: (directory?.node.nodes ?? []).map(node).filter(({ key }) => key.startsWith(prefix.replace(/^\/+/, ""))) };
   },
-  get: (key) => json(treePath(key)).then((reply) => node(reply.node), ifMissing(null)),
+  get: (key) => json(treePath(key, "quorum=true")).then((reply) => node(reply.node), ifMissing(null)),
   put(key, value, before) {
     const condition = before ? `prevIndex=${before.revision}` : "prevExist=false";
     return send(treePath(key, condition), form("PUT", `value=${urlEncode(value)}${before?.ttl ? `&ttl=${before.ttl}` : ""}`)).catch(rethrowConflict);

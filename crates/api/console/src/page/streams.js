@@ -37,7 +37,7 @@ const STREAMS = {
 export function Feed({ title, stream, page, query, columns = EVENTS, actions, options }) {
   const state = useLoaded(() => backward(stream, query.from, PAGE, options), [], 5000);
   const older = state.data && linkedPageStart(state.data, "next");
-  return card(title, loaded(state, (feed) => table(feed.entries, columns, "No entries.")), actions,
+  return card(title, loaded(state, (feed) => table(feed.entries, columns, query.from || older ? "No entries on this page." : "No entries.")), actions,
     query.from && button("Newest", () => go(page.name, { ...query, from: null })),
     older && button("Older", () => go(page.name, { ...query, from: older })));
 }

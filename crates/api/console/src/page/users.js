@@ -51,7 +51,7 @@ const EVENT_STORE = {
 const password = () => field("Password", "password", { type: "password", autocomplete: "new-password" });
 const revocable = (what, effect, run) => html`<div>${what} ${confirmButton("Revoke", effect, run, "quiet")}</div>`;
 
-function userCard(api, users) {
+function userCard(api, users, isFiltered) {
   const columns = {
     User: ({ name, disabled }) => html`<b>${name}</b> ${disabled && badge("disabled", "warn")}`,
     Roles: ({ name, roles = [] }) => roles.map((role) => revocable(badge(role), `revoke the role ${role} from ${name}`, () => api.revoke(name, role))),
@@ -68,7 +68,7 @@ function userCard(api, users) {
     ],
   };
   const plan = ({ name, password }) => ({ effect: `add the user ${name}, with no role`, run: () => api.add(name, password) });
-  return card("Users", table(users, columns, "No users."), changeButton("New user", { fields: [field("Name", "name"), password()], plan }));
+  return card("Users", table(users, columns, isFiltered ? "No user matches." : "No users."), changeButton("New user", { fields: [field("Name", "name"), password()], plan }));
 }
 
 function describePermission({ permType = "READ", key = "", range_end = "" }) {
@@ -88,7 +88,7 @@ function grantPermission(name) {
   return changeButton("Grant permission", { fields, plan });
 }
 
-function roleCard(roles) {
+function roleCard(roles, isFiltered) {
   const held = (role, perm) =>
     revocable(describePermission(perm), html`revoke from the role ${role} the permission to ${describePermission(perm)}`, () => etcd("auth/role/revoke", { role, ...perm }));
   const columns = {
@@ -100,18 +100,18 @@ function roleCard(roles) {
     ],
   };
   const plan = ({ name }) => ({ effect: `add the role ${name}`, run: () => etcd("auth/role/add", { name }) });
-  return card("Roles", table(roles, columns, "No roles."), changeButton("New role", { fields: field("Name", "name"), plan }));
+  return card("Roles", table(roles, columns, isFiltered ? "No role matches." : "No roles."), changeButton("New role", { fields: field("Name", "name"), plan }));
 }
 
 export function Users({ page, query: { name = "" } }) {
   const api = has("etcd3") ? ETCD : EVENT_STORE;
   const show = ({ users, roles, isTruncated }) => [
     isTruncated && note(`Only the first ${LISTED_MAX} are shown. Search by name to find others.`),
-    userCard(api, users),
-    roles && roleCard(roles),
+    userCard(api, users, name),
+    roles && roleCard(roles, name),
   ];
   return [
-    heading(page.title, session.about.asks ? badge("authentication enabled", "good") : badge("authentication disabled: all clients have full access", "warn")),
+    heading(page.title, session.about.hasLeader && (session.about.asks ? badge("authentication enabled", "good") : badge("authentication disabled: all clients have full access", "warn"))),
     search("User or role", name, "Find", (text) => go("users", { name: text })),
     loaded(useLoaded(() => api.load((item) => item.includes(name)), [], 15_000), show),
   ];

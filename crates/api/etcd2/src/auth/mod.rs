@@ -114,15 +114,8 @@ impl Etcd2Thread {
             let authorization = self.authorize_linearizable(head, &RequiredPermission::Root).await?;
             let (change, status, text) = self.plan_change(&request)?;
             let command = tree::Command::ChangeAuth { auth_revision: authorization.revision, change };
-            match self.propose(&command).await?.reply {
-                tree::TreeResult::AuthChanged { revision, .. } => {
-                    tracing::info!(
-                        revision = revision.0,
-                        change = request.describe(),
-                        "users or roles of the v2 API changed"
-                    );
-                    return Ok((status, text));
-                }
+            match self.propose_as(authorization.user.as_deref(), &command).await?.reply {
+                tree::TreeResult::AuthChanged { .. } => return Ok((status, text)),
                 tree::TreeResult::Rejected { error, .. } => {
                     return Err(StatusError::new(StatusCode::FORBIDDEN, format!("auth: {error}")));
                 }
@@ -296,18 +289,4 @@ enum AuthRequest<'a> {
     DeleteRole(&'a str),
     PutUser(UserDocument, Option<String>),
     PutRole(RoleDocument),
-}
-
-impl AuthRequest<'_> {
-    /// Describes the change for the log.
-    fn describe(&self) -> String {
-        match self {
-            Self::Enable(true) => "authentication enabled".to_owned(),
-            Self::Enable(false) => "authentication disabled".to_owned(),
-            Self::DeleteUser(name) => format!("user {name:?} removed"),
-            Self::DeleteRole(name) => format!("role {name:?} removed"),
-            Self::PutUser(request, _) => format!("user {:?}", request.user),
-            Self::PutRole(request) => format!("role {:?}", request.role),
-        }
-    }
 }

@@ -11,6 +11,7 @@ mod settings;
 use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
+use quorate_admin::audit::change_membership;
 use quorate_ids::{ClusterId, MemberId};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
@@ -21,6 +22,7 @@ use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestErr
 use serde_json::Value;
 
 use self::registry::{MACHINES, STANDBYS};
+use super::audit::API;
 use super::errors::{Error, KEY_NOT_FOUND, PROMOTION_FAILED, RAFT_INTERNAL};
 use super::json::array;
 use super::{Dialect, HandlerResult, form, method_not_allowed, text_response};
@@ -204,7 +206,7 @@ impl PeerApiState {
             return Err(Error::new(KEY_NOT_FOUND, name.to_owned()));
         };
         tracing::info!(name, member = %member.id, "removing a machine as requested on the peer port");
-        match self.handle.change_membership(MembershipRequest::Remove { id: member.id }).await {
+        match change_membership(&self.handle, API, None, MembershipRequest::Remove { id: member.id }).await {
             // A concurrent request may already have removed the member.
             Ok(_) | Err(RequestError::Rejected { reason: MembershipRejection::NotFound }) => {}
             Err(error) => return Err(internal_error(error)),
@@ -221,7 +223,7 @@ impl PeerApiState {
         if !self.handle.status().is_learner {
             return Ok(text_response(""));
         }
-        match self.handle.change_membership(MembershipRequest::Promote { id: this }).await {
+        match change_membership(&self.handle, API, None, MembershipRequest::Promote { id: this }).await {
             Ok(_) => Ok(text_response("")),
             Err(error) => Err(Error::new(PROMOTION_FAILED, error.to_string())),
         }
@@ -265,7 +267,7 @@ impl PeerApiState {
             tracing::info!(name, member = %member.id, url = announcement.peer_url, "a machine has a new peer address");
             let update =
                 MembershipRequest::Update { id: member.id, peer_urls: vec![announcement.peer_url.clone()] };
-            self.handle.change_membership(update).await.map_err(internal_error)?;
+            change_membership(&self.handle, API, None, update).await.map_err(internal_error)?;
         }
         // Publish the client URL immediately, so that the machine's entry in the tree is written only once.
         if member.client_urls != [announcement.client_url.as_str()] {
@@ -294,7 +296,9 @@ impl PeerApiState {
         self.handle.read_index().await.map_err(internal_error)?;
         let changed = stored.await.map_err(internal_error)?.merged_with(&body);
         let changed = changed.map_err(|error| internal_error(error).with_status(StatusCode::BAD_REQUEST))?;
+        let record = quorate_net::audit::change(API, None, "cluster.settings", changed.json());
         self.registry.put_settings(changed).await.map_err(internal_error)?;
+        record.done();
         Ok(json(changed.json()))
     }
 }

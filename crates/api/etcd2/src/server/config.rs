@@ -292,6 +292,8 @@ impl Config {
             peer_tls: self.peer_tls.settings(),
             ..ServerConfig::new(&self.name)
         };
+        config.admin.mode = quorate_server::config::Mode::Etcd2;
+        config.admin.trusts_local_clients = !self.closed && !config.peer_tls.requires_client_certs();
         config.member.data_dir = Some(self.data_dir.clone());
         config.member.heartbeat_interval = heartbeat.max(Duration::from_millis(1));
         config.member.election_timeout = self.election_timeout;

@@ -38,13 +38,13 @@ pub(crate) struct MachinePorts {
 
 impl MachinePorts {
     pub fn new(machine: MachineContext, is_new: bool, shared: SharedApis) -> Self {
-        let peers = ApiSet::default();
+        let (peers, audit) = (ApiSet::default(), Arc::clone(&machine.validated.server.audit));
         Self {
             machine: Arc::new(machine),
             shared,
             clients: ApiSet::default(),
             local: ApiSet::default(),
-            peer_connections: Arc::new(HandoffServer::new(peers.clone())),
+            peer_connections: Arc::new(HandoffServer::new(peers.clone(), Some(audit))),
             peers,
             is_new: AtomicBool::new(is_new),
             background: Mutex::new(None),

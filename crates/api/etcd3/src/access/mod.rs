@@ -18,6 +18,7 @@ use std::time::Duration;
 use ::http::header::AUTHORIZATION;
 use ::http::request::Parts;
 use bytes::Bytes;
+use quorate_admin::audit::KeysAudit;
 use quorate_member::MemberHandle;
 use quorate_models::accounts::users_state;
 use quorate_models::keys::{self, Command, Keys, RangeEnd, Txn, first_lease_key};
@@ -300,6 +301,11 @@ impl CallContext<'_> {
         self.check_permission(&RequiredPermission::AnyUser).is_ok()
     }
 
+    /// Returns the name of the authenticated caller, for the audit log.
+    pub fn user_name(&self) -> Option<String> {
+        Some(self.check_permission(&RequiredPermission::AnyUser).ok()??.name)
+    }
+
     /// Checks that the caller has `permission`, and returns the user. Returns `None` if authentication is
     /// disabled.
     pub async fn authorize(
@@ -319,6 +325,10 @@ impl CallContext<'_> {
                 Ok(caller) => return Ok(caller),
                 Err(rejection) => rejection,
             };
+            // Without a quorum, waiting would only hide that the client has sent no credentials.
+            if rejection == USER_EMPTY && self.handle().status().leader.is_none() {
+                return Err(rejection);
+            }
             // This member may lag behind a recent change to users or permissions, so catch up before
             // rejecting.
             if self.handle().read_index().await.is_err() || current_auth_revision() == auth_revision {
@@ -335,7 +345,8 @@ impl CallContext<'_> {
             let caller = self.authorize(&RequiredPermission::Command(command)).await?;
             let authorization =
                 caller.map(|caller| Authorization { revision: caller.revision, user: Some(caller.name) });
-            match self.shared.propose_as(authorization.as_ref(), command).await? {
+            let user = authorization.as_ref().and_then(|authorization| authorization.user.as_deref());
+            match self.shared.propose_as(authorization.as_ref(), user, command).await? {
                 keys::KeysResult::StaleAuth { .. } => {}
                 keys::KeysResult::Rejected { error, .. } => return Err(error.into()),
                 reply => return Ok(reply),
@@ -346,16 +357,21 @@ impl CallContext<'_> {
 }
 
 impl Etcd3State {
+    /// Proposes a command for a client. `user` is the name for the audit log.
     pub(super) async fn propose_as(
         &self,
         authorization: Option<&Authorization>,
+        user: Option<&str>,
         command: &Command,
     ) -> Result<keys::KeysResult, Status> {
-        let command = keys::encode_authorized(authorization, command);
-        if command.len() > self.config.request_bytes_max {
+        let encoded = keys::encode_authorized(authorization, command);
+        if encoded.len() > self.config.request_bytes_max {
             return Err(super::errors::REQUEST_TOO_LARGE);
         }
-        Ok(fairness::propose::<Keys>(&self.handle, command).await?.reply)
+        let record = KeysAudit::begin(&self.handle, "etcd3", user, command);
+        let result = fairness::propose::<Keys>(&self.handle, encoded).await;
+        record.finish(&result);
+        Ok(result?.reply)
     }
 
     /// Proposes a command on behalf of the member itself.

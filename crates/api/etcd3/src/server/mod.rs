@@ -29,7 +29,8 @@ pub fn start(
         (config.enable_v2 && client_port_apis.v2.is_none(), missing("enable-v2", "etcd2")),
         (config.balsa_prefix.is_some() && client_port_apis.balsa.is_none(), missing("balsa", "balsa")),
     ])?;
-    let validated = config.check()?;
+    let mut validated = config.check()?;
+    validated.server.config.admin.bcrypt_cost = config.clients.bcrypt_cost;
     let client_tls = tls::client_acceptor(&validated.server).map_err(ConfigError::from)?;
     let peer_tls = tls::peer_tls(&validated.server).map_err(ConfigError::from)?;
     let member = validated.server.member_config(peer_tls);

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
 use quorate_net::traces::Tracer;
@@ -102,15 +101,7 @@ fn etcd_apis(
     };
     let etcd3 = Etcd3Api::new(handle.clone(), config);
     let monitoring: Arc<dyn Api> = Arc::new(etcd3.monitoring_api());
-    // Additional APIs such as Colonies protect their data with their own keys. A backup must not expose that
-    // data to unauthenticated clients of this port.
-    let is_exposed = |(address, _): &(quorate_member::ListenAddress, _)| {
-        address.addr().is_some_and(|addr| !addr.ip().is_loopback())
-    };
-    let requires_auth = !validated.server.listen_apis.is_empty()
-        && validated.server.listen_client.addresses.iter().any(is_exposed);
-    let backup_config = backup::Config { requires_auth, accepts_certificates: client_cert_auth };
-    let mut apis: Vec<Arc<dyn Api>> = vec![Arc::new(BackupApi::new(handle.clone(), backup_config))];
+    let mut apis: Vec<Arc<dyn Api>> = Vec::new();
     // These APIs handle only their own paths. The etcd v3 API handles all others.
     if let Some(make) = client_port_apis.v2.filter(|_| validated.config.enable_v2) {
         apis.push(make(
@@ -128,7 +119,7 @@ fn etcd_apis(
     (apis, monitoring)
 }
 
-/// Returns the etcd v3 API with default options and the backup endpoint, for a server whose main protocol is
+/// Returns the etcd v3 API with default options, for a server whose main protocol is
 /// another one.
 #[must_use]
 pub fn default_apis(handle: &MemberHandle, server: &validation::ValidatedConfig) -> Vec<Arc<dyn Api>> {

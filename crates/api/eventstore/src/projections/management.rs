@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_models::streams::{AppendCommand, Command, last_position};
+use quorate_net::audit::quoted;
 use quorate_net::grpc::{Code, Status};
 
 use super::engine::ScriptEngine;
@@ -107,6 +108,11 @@ impl CallContext {
     /// Creates a projection and returns its name.
     pub(super) async fn create_projection(&self, spec: ProjectionSpec) -> Result<String, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        let record = self.audit_change("projection.create", quoted(spec.name.as_bytes()));
+        crate::audit::finish(record, self.store_new_projection(spec).await)
+    }
+
+    async fn store_new_projection(&self, spec: ProjectionSpec) -> Result<String, EventStoreError> {
         let ProjectionSpec { mut name, query, mode, is_stopped, emits, tracks } = spec;
         if name.is_empty() && mode != ProjectionMode::Continuous {
             name = id_text(&quorate_tls::random().to_be_bytes());
@@ -213,6 +219,22 @@ impl CallContext {
         change: ProjectionChange,
     ) -> Result<(), EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        let action = match change {
+            ProjectionChange::Enable => "projection.enable",
+            ProjectionChange::Disable | ProjectionChange::Abort => "projection.disable",
+            ProjectionChange::Reset => "projection.reset",
+            ProjectionChange::Update { .. } => "projection.update",
+            ProjectionChange::Delete { .. } => "projection.delete",
+        };
+        let record = self.audit_change(action, quoted(name.as_bytes()));
+        crate::audit::finish(record, self.store_projection_change(name, change).await)
+    }
+
+    async fn store_projection_change(
+        &self,
+        name: &str,
+        change: ProjectionChange,
+    ) -> Result<(), EventStoreError> {
         if SYSTEM_PROJECTIONS.contains(&name) {
             return match change {
                 ProjectionChange::Enable | ProjectionChange::Reset => Ok(()),

@@ -12,7 +12,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::backup::{self, BackupApi};
 use quorate_member::{InitialState, JoinConfig, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ApiSet, ListenPort, ProtocolSlot};
@@ -276,6 +275,8 @@ impl Settings {
         config.listen_client_urls = urls(listen_addresses).collect();
         config.listen_peer_urls = vec![self.url(&self.internal.listen_address(self.peer_port))];
         config.console = self.console.clone();
+        config.admin.mode = quorate_admin::Mode::EventStore;
+        config.admin.requires_auth = self.accounts.is_some();
         config.traces = self.traces.clone();
         config.member.data_dir = self.data_dir.clone();
         config.member.initial_cluster_token = "eventstore".to_owned();
@@ -529,13 +530,9 @@ impl ApiBinder for NodeApiBinder {
     fn bind(&self, member: &RunningMember) -> Result<(), server::StartError> {
         let handle = member.handle();
         self.local.replace(self.shared.in_process_apis(&handle, &self.validated));
-        let backups = BackupApi::new(
-            handle.clone(),
-            backup::Config { requires_auth: self.api_config.requires_auth, accepts_certificates: true },
-        );
         let api = Arc::new(EventStore::new(handle, self.api_config.clone()));
         self.tcp_protocol.replace(api.tcp());
-        self.apis.replace(vec![Arc::new(backups), api]);
+        self.apis.replace(vec![api]);
         Ok(())
     }
 }

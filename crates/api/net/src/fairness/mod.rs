@@ -66,6 +66,8 @@ pub(crate) struct ClientConnection {
     pub unproven_logins: AtomicU32,
     /// Notified to make the listener close the connection.
     pub close: Notify,
+    /// Set by the listener before the first request.
+    pub origin: std::sync::OnceLock<crate::audit::RequestOrigin>,
     proposals: ProposalLimits,
     latest_client: Mutex<ClientId>,
 }
@@ -76,6 +78,7 @@ impl ClientConnection {
             address: ClientId::of_peer(peer),
             unproven_logins: AtomicU32::new(0),
             close: Notify::new(),
+            origin: std::sync::OnceLock::new(),
             latest_client: Mutex::new(ClientId::of_peer(peer)),
             proposals,
         })

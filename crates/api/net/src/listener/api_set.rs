@@ -22,12 +22,14 @@ struct ApiSetInner {
     /// Incremented whenever `apis` is replaced. Each request checks it.
     generation: AtomicU64,
     apis: RwLock<Arc<[Arc<dyn Api>]>>,
+    /// The API that precedes `apis` and outlasts their replacement.
+    first: RwLock<Option<Arc<dyn Api>>>,
 }
 
 impl ApiSet {
     #[must_use]
     pub fn new(apis: Vec<Arc<dyn Api>>) -> Self {
-        Self(Arc::new(ApiSetInner { generation: AtomicU64::new(0), apis: RwLock::new(apis.into()) }))
+        Self(Arc::new(ApiSetInner { apis: RwLock::new(apis.into()), ..ApiSetInner::default() }))
     }
 
     /// Returns a set with a single API.
@@ -43,7 +45,25 @@ impl ApiSet {
         self.0.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Returns the current APIs.
+    /// Sets an API that gets its paths before all others. [`Self::replace`] does not affect it.
+    pub fn set_first(&self, api: Arc<dyn Api>) {
+        *self.0.first.write().unwrap_or_else(PoisonError::into_inner) = Some(api);
+        self.0.generation.fetch_add(1, Ordering::Release);
+    }
+
+    /// Returns the API of [`Self::set_first`].
+    #[must_use]
+    pub fn first(&self) -> Option<Arc<dyn Api>> {
+        self.0.first.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns whether `other` is a clone of this set.
+    #[must_use]
+    pub fn is_same_set(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Returns the current APIs, without that of [`Self::set_first`].
     #[must_use]
     pub fn current(&self) -> Vec<Arc<dyn Api>> {
         self.0.apis.read().unwrap_or_else(PoisonError::into_inner).to_vec()
@@ -61,7 +81,8 @@ impl ApiSet {
     fn create_handlers(&self, stopping: &ShutdownSignal) -> (u64, Handlers) {
         let apis = self.0.apis.read().unwrap_or_else(PoisonError::into_inner);
         let (generation, apis) = (self.generation(), Arc::clone(&apis));
-        (generation, apis.iter().map(|api| api.thread_handler(stopping)).collect())
+        let first = self.first();
+        (generation, first.iter().chain(apis.iter()).map(|api| api.thread_handler(stopping)).collect())
     }
 }
 
@@ -112,7 +133,7 @@ impl ThreadApiCache {
 
     /// Returns this thread's handlers for `apis`, creating them if no other port shares the set.
     pub fn get_or_create(&mut self, apis: &ApiSet) -> Arc<ThreadApis> {
-        if let Some(existing) = self.all.iter().find(|existing| Arc::ptr_eq(&existing.apis.0, &apis.0)) {
+        if let Some(existing) = self.all.iter().find(|existing| existing.apis.is_same_set(apis)) {
             return Arc::clone(existing);
         }
         let created = Arc::new(ThreadApis::new(apis.clone(), self.stopping.clone()));

@@ -23,6 +23,7 @@ use super::{
     ApiHandler, Body, ClientCertNames, ListenConfig, ListenPort, RequestFilter, ResponseFuture,
     ShutdownSignal, TEXT, browsers, http2, not_found, reply, web,
 };
+use crate::audit::RequestOrigin;
 use crate::fairness::ClientConnection;
 
 /// The maximum number of reads used to drain a plaintext client on a TLS port. The next constant limits the
@@ -86,7 +87,7 @@ impl ConnectionHandler {
     {
         let Some(protocol) = slot.get() else { return };
         let stopping = ShutdownSignal::new(self.stopping.clone());
-        let client = ClientConnection::new(peer, self.config.proposals.clone());
+        let client = self.client(peer, None);
         let serving = match self.port.as_ref().and_then(|port| port.tls.clone()) {
             None => protocol.serve(Box::new(stream), stopping),
             Some(tls) => {
@@ -218,9 +219,15 @@ impl ConnectionHandler {
         let _ = tokio::time::timeout(PLAIN_TEXT_TIMEOUT, respond).await;
     }
 
+    fn client(&self, address: RemoteAddress, certificate: Option<ClientCertNames>) -> Arc<ClientConnection> {
+        let client = ClientConnection::new(address, self.config.proposals.clone());
+        client.origin.get_or_init(|| RequestOrigin { address, certificate, sink: self.config.audit.clone() });
+        client
+    }
+
     fn service(&self, peer: RemoteAddress, names: Option<ClientCertNames>) -> RequestRouter {
         let (apis, config) = (Arc::clone(&self.apis), Arc::clone(&self.config));
-        let client = ClientConnection::new(peer, config.proposals.clone());
+        let client = self.client(peer, names.clone());
         let unsent = UnsentAccount::new(Arc::clone(&client), config.unsent.clone());
         RequestRouter { apis, config, port: self.port.clone(), names, client, unsent }
     }
@@ -272,7 +279,7 @@ impl RequestRouter {
         }
         let Some(handler) = self.apis.handler_for(request.uri().path()) else { return ready(not_found()) };
         let (port, is_grpc) = (self.port.as_deref(), web::is_grpc(request.headers()));
-        let filter = port.and_then(|port| port.request_filter);
+        let filter = port.and_then(|port| port.request_filter).filter(|_| !handler.ignores_request_filter());
         if filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc)) {
             return ready(not_found());
         }

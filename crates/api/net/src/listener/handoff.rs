@@ -24,8 +24,8 @@ pub struct HandoffServer {
 impl HandoffServer {
     /// Creates a server with the listener's default limits.
     #[must_use]
-    pub fn new(apis: ApiSet) -> Self {
-        let config = Arc::new(ListenConfig::with_ports(Vec::new()));
+    pub fn new(apis: ApiSet, audit: Option<Arc<dyn crate::audit::AuditSink>>) -> Self {
+        let config = Arc::new(ListenConfig { audit, ..ListenConfig::with_ports(Vec::new()) });
         Self { config, apis, handlers: OnceLock::new(), stop: watch::Sender::new(false) }
     }
 

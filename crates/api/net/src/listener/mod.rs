@@ -83,6 +83,30 @@ pub trait Api: Send + Sync + 'static {
     fn kind(&self) -> Option<ApiKind> {
         None
     }
+
+    /// Returns the token that this API's clients must present, if any. The admin API accepts it as a credential.
+    fn bearer_token(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the owner of the server, if this API has one and `signature` is that owner's signature of `text`.
+    /// The admin API accepts it as a credential.
+    fn signing_owner(&self, _text: &str, _signature: &str) -> Option<ServerOwner> {
+        None
+    }
+
+    /// Returns the work that makes a user whom the admin API created appear to this API's clients, if any.
+    fn list_new_user(&self, _name: &str) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        None
+    }
+}
+
+/// The identity that owns a server. See [`Api::signing_owner`].
+#[derive(Clone, Debug)]
+pub struct ServerOwner {
+    pub id: String,
+    /// Whether anyone can sign as the owner, because the key is from a public example.
+    pub is_key_published: bool,
 }
 
 /// The APIs that the web console can use. The first one that a member serves controls access to the cluster
@@ -94,6 +118,8 @@ pub enum ApiKind {
     Balsa,
     Etcd2,
     Colonies,
+    /// A port that serves only the admin API. The console does not use it.
+    Admin,
 }
 
 /// An API's request handler on one network thread.
@@ -108,6 +134,11 @@ pub trait ApiHandler: Send + Sync + 'static {
     /// the origin. `origin` is the page's origin, if the browser disclosed it.
     fn cross_site_access(&self, _path: &str, _origin: Option<&str>) -> CrossSiteAccess {
         CrossSiteAccess::Denied
+    }
+
+    /// Returns whether the API is also served on ports that have a [`RequestFilter`] for other requests.
+    fn ignores_request_filter(&self) -> bool {
+        false
     }
 
     /// Returns the API's name in the spans that the listener creates for its requests. `None` means that the
@@ -166,6 +197,8 @@ pub struct ListenConfig {
     pub(crate) proposals: ProposalLimits,
     /// The bytes of the responses that wait for all clients.
     pub(crate) unsent: FairPool,
+    /// The destination of audit records. Without one, only changes are recorded, in the log.
+    pub audit: Option<Arc<dyn crate::audit::AuditSink>>,
     /// The tracer for requests. `None` disables tracing.
     pub traces: Option<crate::traces::Tracer>,
     /// The set to which the network threads are added, so that the member's watchdog watches them.
@@ -201,6 +234,7 @@ impl ListenConfig {
             trusted_hosts: Vec::new(),
             proposals: ProposalLimits::default(),
             unsent: FairPool::new(unsent::UNSENT_POOL_BYTES),
+            audit: None,
             traces: None,
             event_loops: EventLoops::default(),
             log_limiter: Arc::default(),

@@ -36,6 +36,12 @@ pub struct DeferredResult {
 }
 
 impl DeferredResult {
+    /// Returns the result without the keys that have not been read yet.
+    #[must_use]
+    pub fn outline(&self) -> &KeysResult {
+        &self.outline
+    }
+
     /// Starts reading the complete result.
     #[must_use]
     pub fn reader(&self) -> DeferredReader<'_> {

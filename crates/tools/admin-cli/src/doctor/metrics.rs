@@ -3,8 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use http_body_util::Full;
 use hyper::{Request, Uri, header};
 use quorate_ctl::ConnectionSettings;
@@ -24,29 +22,19 @@ pub struct MetricsPage {
 }
 
 impl MetricsPage {
-    /// Fetches the metrics from an etcd client port. That page needs no password, so none is sent.
-    pub async fn fetch_from_member(url: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
-        let mut settings = settings.clone();
-        settings.user = None;
-        Self::fetch(url, "/metrics", &settings).await
-    }
-
-    /// Fetches the page at `path`, which is usually `/metrics`.
-    pub async fn fetch(url: &str, path: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
+    /// Fetches the metrics from a member's client port.
+    pub async fn fetch(url: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
         let timeout = settings.command_timeout;
-        let fetched = tokio::time::timeout(timeout, Self::get(url, path, settings)).await;
+        let fetched = tokio::time::timeout(timeout, Self::get(url, settings)).await;
         fetched.unwrap_or_else(|_| anyhow::bail!("no response within {timeout:?}"))
     }
 
-    async fn get(url: &str, path: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
+    async fn get(url: &str, settings: &ConnectionSettings) -> anyhow::Result<Self> {
         let uri: Uri = url.parse()?;
         let authority = uri.authority().context("the URL has no host")?;
-        let mut request = Request::get(path).header(header::HOST, authority.as_str());
-        if let Some((name, password)) = &settings.user {
-            request = request.header(
-                header::AUTHORIZATION,
-                format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))),
-            );
+        let mut request = Request::get("/metrics").header(header::HOST, authority.as_str());
+        if let Some(authorization) = settings.authorization() {
+            request = request.header(header::AUTHORIZATION, authorization);
         }
         let (request, tls) = (request.body(Full::default())?, settings.tls.clone().unwrap_or_default());
         let stream = TcpStream::connect(authority.as_str()).await?;

@@ -8,7 +8,6 @@
 mod cluster;
 mod machine;
 mod metrics;
-mod nodes;
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
@@ -44,9 +43,9 @@ pub struct DoctorArgs {
 enum Command {
     /// Check this host: sync latency, free space, open file limit, ports, certificates, backups.
     Machine(machine::MachineArgs),
-    /// Check all members through their etcd or Event Store client ports: quorum, hosts, lag, quota, sync
-    /// latency, clocks, certificates, versions.
-    Cluster(ConnectionArgs),
+    /// Check all members: quorum, split clusters, hosts, lag, quota, sync latency, clocks, certificates,
+    /// versions. This is the default.
+    Cluster(Box<ConnectionArgs>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -136,14 +135,18 @@ impl DoctorReport {
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
-    command_line::parse_and_run("quorate doctor", arguments, |doctor| run(&doctor))
+    let has_command =
+        arguments.iter().any(|argument| matches!(argument.as_str(), "machine" | "cluster" | "-h" | "--help"));
+    let default = (!has_command).then(|| "cluster".to_owned());
+    let arguments: Vec<String> = default.into_iter().chain(arguments.iter().cloned()).collect();
+    command_line::parse_and_run("quorate doctor", &arguments, |doctor| run(&doctor))
 }
 
 fn run(doctor: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let findings = match &doctor.command {
         Command::Machine(machine) => machine.examine(),
         Command::Cluster(connection) => {
-            process::runtime()?.block_on(cluster::examine(&connection.resolve(&environment)?))?
+            process::runtime()?.block_on(cluster::examine(connection.resolve(&environment)?))
         }
     };
     let text = if doctor.json { serde_json::to_string(&findings)? + "\n" } else { findings.to_text() };

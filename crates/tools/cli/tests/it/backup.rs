@@ -72,14 +72,16 @@ fn skip_entry_requires_root_and_refuses_an_applied_entry() {
         run(&arguments, &[]);
     }
     for (user, index, error) in [
-        ("", "2", "401"),
-        ("app:secret@", "2", "401"),
-        ("root:secret@", "2", "a member has applied this log entry"),
-        ("root:secret@", "1000000", "the leader is not paused at this log entry"),
+        ("", "2", "[authentication-required]"),
+        ("app:secret", "2", "[permission-denied]"),
+        ("root:secret", "2", "a member has applied this log entry"),
+        ("root:secret", "1000000", "the leader is not paused at this log entry"),
     ] {
-        let url = format!("http://{user}{address}");
         let is_refused = || {
-            let output = quorate(&["cluster", "skip-entry", index, "--url", &url], &[]);
+            let output = quorate(
+                &["cluster", "skip-entry", index, "--yes", "--endpoints", &address],
+                &[("QUORATE_USER", user)],
+            );
             assert!(!output.status.success(), "{output:?}");
             String::from_utf8_lossy(&output.stderr).contains(error)
         };

@@ -124,7 +124,7 @@ fn cross_site_requests_are_rejected_and_user_permissions_apply() {
     for path in [
         "api/eventstore/streams/$all",
         "api/etcd2/v2/keys",
-        "api/etcd3/admin/backup",
+        "api/etcd3/quorate/v1/backup",
         "api/etcd3",
         "api/",
         "../mod.rs",

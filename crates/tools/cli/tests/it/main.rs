@@ -1,5 +1,6 @@
 //! End-to-end tests that start, stop and misuse real `quorate` processes.
 
+mod admin;
 mod backup;
 mod bad_input;
 mod balsa;
