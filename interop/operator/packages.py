@@ -177,6 +177,22 @@ def image():
         assert member.returncode == 0
 
 
+def eventstore_image():
+    """The container takes the official image's options, and uses a volume at Event Store's former path."""
+    network(1)
+    sh(f"skopeo copy oci-archive:$(ls {PACKAGES}/*-image-eventstore.tar) oci:ours:one")
+    sh("umoci unpack --image ours:one bundle; cp -a bundle/rootfs/var/lib/eventstore volume")
+    append = "-d 4711 -H Content-Type:application/json -H ES-EventType:Counted 10.0.0.1:2113/streams/s"
+    for request in (append, "-H Accept:application/json 10.0.0.1:2113/streams/s/0 | grep 4711"):
+        variables = ["EVENTSTORE_ENABLE_EXTERNAL_TCP=true", "KURRENTDB_RUN_PROJECTIONS=All"]
+        node = container("alone", 1, ["--insecure"], variables, {"/var/lib/eventstore": "volume"})
+        eventually(sh, "runc exec alone kurrentd --health-check")
+        sh(f"curl -fs {request}")
+        assert "<title>Quorate" in sh("curl -fsL 10.0.0.1:2113/web/index.html")
+        stop(node)
+        assert node.returncode == 0
+
+
 def kubectl_get(resource):
     return json.loads(sh(f"kubectl get -o json {resource} 2>/dev/null"))
 
@@ -280,7 +296,7 @@ def prepare(selected):
 
 
 main(
-    {case.__name__: case for case in (archives, deb, production_setup, image, chart)},
+    {case.__name__: case for case in (archives, deb, production_setup, image, eventstore_image, chart)},
     prepare,
     with_cgroup=True,
 )

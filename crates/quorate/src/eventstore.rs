@@ -21,9 +21,11 @@ use crate::Server;
 use crate::server::SHARED_APIS;
 
 pub use quorate_api_eventstore::server::{
-    Certificates, GossipError, GossipSeeds, NetworkAddress, Settings, StartError, port,
+    Certificates, ClientOptions, GossipError, GossipSeeds, KeepAlive, NetworkAddress, PlaintextPorts,
+    Settings, StartError, port,
 };
 pub use quorate_api_eventstore::{InitialAccounts, NodeAddress, ProjectionsConfig, ScavengeConfig, VERSION};
+pub use quorate_server::tls::FilePassword;
 
 /// Starts a node: discovers its cluster if it has no data, opens its data and binds its ports.
 ///

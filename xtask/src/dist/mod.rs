@@ -35,7 +35,7 @@ struct PackageWorkspace {
 pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
     let binaries = binaries(options)?;
     let workspace = PackageWorkspace::open()?;
-    let mut images = Vec::new();
+    let mut images = image::IMAGES.map(|image| (image, Vec::new()));
     for binary in &binaries {
         let name = format!("quorate-{VERSION}-linux-{}", binary.architecture.name);
         let tree = workspace.scratch.join(&name);
@@ -59,7 +59,9 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
         )?;
         deb::make(&workspace, binary, &tree)?;
         if binary.is_static {
-            images.push(image::manifest(&workspace, binary.architecture, &tree)?);
+            for (image, manifests) in &mut images {
+                manifests.push(image.manifest(&workspace, binary.architecture, &tree)?);
+            }
         } else {
             println!(
                 "{} is not static: no image is built for it, and it requires this host's glibc",
@@ -67,8 +69,8 @@ pub fn dist(options: &[&str]) -> anyhow::Result<bool> {
             );
         }
     }
-    if !images.is_empty() {
-        image::archive(&workspace, &images)?;
+    for (image, manifests) in images.iter().filter(|(_, manifests)| !manifests.is_empty()) {
+        image.archive(&workspace, manifests)?;
     }
     workspace.chart()?;
     workspace.close()?;

@@ -15,6 +15,7 @@
 mod cluster;
 mod files;
 mod guard;
+mod mounted;
 pub mod port;
 
 use std::sync::{Arc, Once, OnceLock};

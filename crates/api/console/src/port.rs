@@ -12,6 +12,7 @@ use quorate_server::server::{ApiBinder, StartError};
 use quorate_server::validation::ValidatedConfig;
 
 use crate::WebConsole;
+use crate::mounted::{MountedConsole, forwarded_paths};
 
 /// The number of connections reserved for the console when clients have exhausted the connection limit.
 const RESERVED_CONNECTIONS: usize = 32;
@@ -34,6 +35,27 @@ impl ApiBinder for ConsoleApiBinder {
     }
 }
 
+/// Returns a binder that also serves the console on the first client port, if that is enabled.
+fn mount_on_client_port(
+    config: &ValidatedConfig,
+    listen: &mut ListenConfig,
+    inner: Box<dyn ApiBinder>,
+) -> Box<dyn ApiBinder> {
+    let Some(port) = listen.ports.first_mut().filter(|_| config.config.console_on_client_port) else {
+        return inner;
+    };
+    port.hidden_paths.extend(forwarded_paths(&port.hidden_paths));
+    let port_apis = port.apis.clone();
+    Box::new(move |member: &RunningMember| {
+        inner.bind(member)?;
+        let mut apis = port_apis.current();
+        let console = WebConsole::new(member.handle(), apis.clone(), ApiSet::default());
+        apis.insert(0, Arc::new(MountedConsole(Arc::new(console))));
+        port_apis.replace(apis);
+        Ok(())
+    })
+}
+
 /// Appends the console's port to `listen` if the console is enabled, and returns a binder that also serves
 /// it.
 pub fn add_console_port(
@@ -41,6 +63,7 @@ pub fn add_console_port(
     listen: &mut ListenConfig,
     inner: Box<dyn ApiBinder>,
 ) -> Box<dyn ApiBinder> {
+    let inner = mount_on_client_port(config, listen, inner);
     let Some(ConsoleAddress { addr, host }) = config.console.clone() else { return inner };
     // Use the TLS settings of the first port that has any. The etcd client ports come first, and they may
     // require client certificates when other ports do not.

@@ -105,6 +105,11 @@ impl Caller {
         self.revision
     }
 
+    /// Returns whether the caller has not authenticated although authentication is enabled.
+    pub fn is_anonymous(&self) -> bool {
+        self.auth_mode == AuthMode::Enforced && self.name.is_none()
+    }
+
     pub fn is_in(&self, group: &str) -> bool {
         self.auth_mode != AuthMode::Enforced
             || self.groups.iter().any(|member_of| member_of == group || member_of == ADMINS)
@@ -269,10 +274,27 @@ impl EventStoreState {
             };
             // This node may not have applied the user's creation yet, so catch up and retry.
             if self.handle.read_index().await.is_err() || feed.auth_check().revision == revision {
+                self.log_failed_login(credentials, &error);
                 return Err(error);
             }
         }
         Err(TOO_BUSY.into())
+    }
+
+    fn log_failed_login(&self, credentials: &Credentials, error: &EventStoreError) {
+        const NAME_CHARS_MAX: usize = 100;
+        if self.config.clients.logs_failed_logins
+            && error.status.code == UNAUTHENTICATED.code
+            && let Some(suppressed) = self.log_limiter.permit("failed login")
+        {
+            let name = match credentials {
+                Credentials::Password(name, _) => name.as_str(),
+                Credentials::Certificate(names) => names.0.first().map_or("", String::as_str),
+                Credentials::Anonymous | Credentials::Malformed => "",
+            };
+            let user: String = name.chars().take(NAME_CHARS_MAX).collect();
+            tracing::warn!(user, suppressed, "authentication failed");
+        }
     }
 
     async fn identify(
@@ -395,9 +417,7 @@ impl CallContext {
     /// Returns whether the caller is anonymous although authentication is required. All its requests are
     /// denied without being decoded.
     pub(super) fn is_denied_everything(&self) -> bool {
-        self.caller.auth_mode == AuthMode::Enforced
-            && self.caller.name.is_none()
-            && !self.config.anonymous_streams
+        self.caller.is_anonymous() && !self.config.anonymous_streams
     }
 
     /// Checks that the caller meets all the requirements.

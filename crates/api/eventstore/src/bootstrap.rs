@@ -24,8 +24,10 @@ use quorate_net::listener::{
     Api, ApiHandler, Body, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, is_grpc, reply,
 };
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::error;
+use super::http::{json_page, ping_page};
 
 /// The path at which a node publishes its bootstrap state.
 pub const PATH: &str = "/gossip/peers";
@@ -205,11 +207,20 @@ impl BootstrapState {
 
 /// The API that a node serves before it belongs to a cluster.
 #[derive(Clone, Debug, Default)]
-pub struct BootstrapApi(Arc<Mutex<BootstrapState>>);
+pub struct BootstrapApi {
+    state: Arc<Mutex<BootstrapState>>,
+    serves_statistics: bool,
+}
 
 impl BootstrapApi {
+    /// `serves_statistics` says whether unauthenticated clients may read `/stats`.
+    #[must_use]
+    pub fn new(serves_statistics: bool) -> Self {
+        Self { serves_statistics, ..Self::default() }
+    }
+
     pub fn publish(&self, state: BootstrapState) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = state;
+        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
     fn respond(&self, request: &Request<RequestBody>) -> Response<Body> {
@@ -218,9 +229,12 @@ impl BootstrapApi {
         }
         match request.uri().path() {
             PATH => {
-                let state = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let state = self.state.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 reply(StatusCode::OK, JSON, serde_json::to_vec(&state).unwrap_or_default())
             }
+            // A StatefulSet starts the next node only after this one has passed a probe of these pages.
+            "/ping" => json_page(&ping_page()),
+            "/stats" if self.serves_statistics => json_page(&json!({ "proc": { "id": std::process::id() } })),
             _ => reply(
                 StatusCode::SERVICE_UNAVAILABLE,
                 TEXT,

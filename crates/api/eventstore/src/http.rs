@@ -1,6 +1,8 @@
 //! The HTTP endpoints of a node: routing, liveness, node information and gossip.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ::http::header::{HeaderValue, WWW_AUTHENTICATE};
 use ::http::{Method, Request, Response, StatusCode};
@@ -12,13 +14,20 @@ use quorate_net::listener::{
 };
 use serde_json::{Value, json};
 
-use super::access::Credentials;
+use super::access::{Caller, Credentials};
 use super::error::EventStoreError;
 use super::nodes::NodeInfo;
 use super::record::id_text;
 use super::{CallContext, EventStoreState, VERSION, bootstrap};
 
 pub(super) const JSON: &str = "application/json; charset=utf-8";
+
+/// How long `/health/live` waits for a starting node to catch up. Probes commonly time out after a second.
+const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub(super) fn ping_page() -> Value {
+    json!({ "msgTypeId": 0, "text": "Ping request successfully handled" })
+}
 
 pub(super) fn json_page(value: &Value) -> Response<Body> {
     reply(StatusCode::OK, JSON, format!("{value:#}\n"))
@@ -66,15 +75,21 @@ impl EventStoreState {
         stopping: ShutdownSignal,
     ) -> Response<Body> {
         let (path, query) = (request.uri().path(), request.uri().query().unwrap_or_default());
-        if let Some(page) = self.public_page(path, query) {
+        if let Some(page) = self.public_page(path, query).await {
             return match *request.method() {
                 Method::GET => page,
                 Method::HEAD => into_head_response(page),
                 _ => not_allowed("GET, HEAD"),
             };
         }
+        let is_statistics = matches!(path.split('/').nth(1), Some("stats" | "metrics"));
         let (head, body) = request.into_parts();
-        let caller = match self.authenticate(&Credentials::from_request(&head)).await {
+        let caller = if is_statistics && self.config.clients.anonymous_statistics {
+            Ok(Caller::node(self.handle.feed().auth_check().revision))
+        } else {
+            self.authenticate(&Credentials::from_request(&head)).await
+        };
+        let caller = match caller {
             Ok(caller) => Arc::new(caller),
             Err(error) => return error_page(&error),
         };
@@ -87,6 +102,10 @@ impl EventStoreState {
         let (shared, is_read) = (Arc::clone(&call.shared), request.method().is_safe());
         let response = match (first.as_str(), request.method()) {
             ("streams", _) => Ok(call.handle_atom_request(request).await),
+            ("gossip", _) if call.caller.is_anonymous() => Ok(unauthorized()),
+            ("gossip", &Method::GET) if request.uri().path() == "/gossip" => {
+                Ok(call.gossip_response(request.uri().query().unwrap_or_default()))
+            }
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
             ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
@@ -107,7 +126,7 @@ impl EventStoreState {
     }
 
     /// Serves the pages that need no authentication. Returns `None` for any other path.
-    fn public_page(&self, path: &str, query: &str) -> Option<Response<Body>> {
+    async fn public_page(&self, path: &str, query: &str) -> Option<Response<Body>> {
         Some(match path {
             "/health/live" if self.handle.status().failed.is_some() => {
                 reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "")
@@ -116,18 +135,41 @@ impl EventStoreState {
                 if let Err(stall) = self.handle.check_progress() {
                     return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{stall}\n")));
                 }
+                if !self.has_started_serving().await {
+                    let reason = "the node is not ready: it is waiting for a leader or for its users\n";
+                    return Some(reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason));
+                }
                 let live_code = query_parameter(query, "liveCode");
                 let status = live_code.and_then(|code| StatusCode::from_bytes(code.as_bytes()).ok());
                 reply(status.unwrap_or(StatusCode::NO_CONTENT), TEXT, "")
             }
-            "/ping" => json_page(&json!({ "msgTypeId": 0, "text": "Ping request successfully handled" })),
+            "/ping" => json_page(&ping_page()),
             "/info" => json_page(&self.info()),
-            "/gossip" => json_page(&self.gossip_page(query_parameter(query, "format") == Some("json"))),
+            "/gossip" if self.config.clients.anonymous_gossip => self.gossip_response(query),
             bootstrap::PATH => {
                 reply(StatusCode::OK, JSON, serde_json::to_vec(&self.bootstrap_state()).unwrap_or_default())
             }
             _ => return None,
         })
+    }
+
+    /// Returns whether the node has become able to serve calls since it started. As in KurrentDB, it stays
+    /// true when the quorum is lost later, so that a liveness probe does not restart the remaining nodes.
+    async fn has_started_serving(&self) -> bool {
+        if self.has_served.load(Ordering::Relaxed) {
+            return true;
+        }
+        // Clients connect only to a node that gossip lists.
+        let is_listed = self.nodes().iter().any(|node| node.id == self.handle.identity().member);
+        let is_ready = is_listed
+            && self.handle.status().leader.is_some()
+            && matches!(tokio::time::timeout(READY_CHECK_TIMEOUT, self.read_index()).await, Ok(Ok(())))
+            && (!self.config.requires_auth || self.handle.feed().auth_check().enabled);
+        self.has_served.fetch_or(is_ready, Ordering::Relaxed) || is_ready
+    }
+
+    fn gossip_response(&self, query: &str) -> Response<Body> {
+        json_page(&self.gossip_page(query_parameter(query, "format") == Some("json")))
     }
 
     fn info(&self) -> Value {
@@ -152,8 +194,7 @@ impl EventStoreState {
 
         let member = |node: &NodeInfo| {
             let NodeInfo { clients, internal: inner, peers, .. } = node;
-            let tcp = node.tcp.as_ref().map_or(0, |address| address.port);
-            let (plain, secure) = if node.has_tls { (0, tcp) } else { (tcp, 0) };
+            let (plain, secure) = (node.tcp_port.unwrap_or(0), node.secure_tcp_port.unwrap_or(0));
             let mut page = json!({
                 "instanceId": id_text(&node.instance_id()),
                 "timeStamp": time,

@@ -54,6 +54,7 @@ mod write_result;
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ::http::request::Parts;
@@ -76,7 +77,7 @@ use self::response_budget::ResponseBudget;
 
 pub use self::importing::is_importable;
 pub use self::leadership::priority_url;
-pub use self::nodes::TCP_URL;
+pub use self::nodes::{SECURE_TCP_URL, TCP_URL};
 pub use self::projections::ProjectionsConfig;
 pub use self::scavenging::ScavengeConfig;
 pub use self::users::{InitialAccounts, bootstrap_accounts};
@@ -113,6 +114,8 @@ pub struct Config {
     pub is_read_only: bool,
     /// Whether unauthenticated clients get the stream permissions that all users have.
     pub anonymous_streams: bool,
+    /// The options for keep-alive, anonymous access and request logging.
+    pub clients: server::ClientOptions,
     /// `None` if this node neither runs nor serves projections.
     pub projections: Option<ProjectionsConfig>,
     pub scavenge: ScavengeConfig,
@@ -144,6 +147,7 @@ impl Default for Config {
             has_tls: false,
             is_read_only: false,
             anonymous_streams: false,
+            clients: server::ClientOptions::default(),
             projections: None,
             scavenge: ScavengeConfig::default(),
             stop: Arc::default(),
@@ -167,6 +171,8 @@ struct EventStoreState {
     rates: subscriptions::SettlementRates,
     passwords: PasswordHasher,
     acls: AclCache,
+    /// Set once the node has first been able to serve calls.
+    has_served: AtomicBool,
     log_limiter: LogRateLimiter,
     /// Wakes the task that carries out scavenges.
     scavenge_started: Notify,
@@ -208,6 +214,7 @@ impl EventStore {
             rates: subscriptions::SettlementRates::default(),
             passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
+            has_served: AtomicBool::new(false),
             log_limiter: LogRateLimiter::default(),
             scavenge_started: Notify::new(),
             leadership: leadership::LeadershipState::default(),
@@ -268,14 +275,25 @@ impl ApiHandler for EventStoreHandler {
     fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
         let (shared, stopping) = (Arc::clone(&self.shared), self.stopping.clone());
         Box::pin(async move {
-            if is_grpc(request.headers()) {
+            let logged = shared
+                .config
+                .clients
+                .logs_requests
+                .then(|| (request.method().clone(), request.uri().clone()));
+            let response = if is_grpc(request.headers()) {
                 shared.handle_grpc(request, stopping).await
             } else {
                 shared.handle_http(request, stopping).await
+            };
+            if let Some((method, uri)) = logged {
+                tracing::info!(%method, path = uri.path(), status = response.status().as_u16(), "HTTP request");
             }
+            response
         })
     }
 }
+
+const GOSSIP_METHOD: &str = "/event_store.client.gossip.Gossip/Read";
 
 /// The request messages of one call.
 type RequestMessages = MessageReader<RequestBody>;
@@ -290,7 +308,7 @@ impl EventStoreState {
     /// Serves the calls that need no authentication, because clients make them during discovery.
     fn unauthenticated_call(&self, path: &str) -> Option<Bytes> {
         match path {
-            "/event_store.client.gossip.Gossip/Read" => Some(grpc::framed(&self.gossip())),
+            GOSSIP_METHOD if self.config.clients.anonymous_gossip => Some(grpc::framed(&self.gossip())),
             "/event_store.client.server_features.ServerFeatures/GetSupportedMethods" => {
                 Some(grpc::framed(&nodes::supported_methods()))
             }
@@ -349,6 +367,8 @@ impl CallContext {
         let method_of = |service: &str| path.strip_prefix(service);
         let unary = match path {
             _ if self.is_denied_everything() => Err(EventStoreError::access_denied()),
+            GOSSIP_METHOD if self.caller.is_anonymous() => Err(EventStoreError::access_denied()),
+            GOSSIP_METHOD => Ok(grpc::framed(&self.gossip())),
             "/event_store.client.streams.Streams/Read" => return self.read(messages, stopping).await,
             "/event_store.client.streams.Streams/BatchAppend" => {
                 return self.append_batches(messages, stopping);

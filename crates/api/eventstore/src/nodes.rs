@@ -35,15 +35,17 @@ pub(super) struct NodeInfo {
     pub internal: HostPort,
     /// The address for peers.
     pub peers: HostPort,
-    /// The address for legacy TCP clients.
-    pub tcp: Option<HostPort>,
-    pub has_tls: bool,
+    /// The ports for legacy TCP clients, without and with TLS.
+    pub tcp_port: Option<u16>,
+    pub secure_tcp_port: Option<u16>,
     pub priority: i32,
 }
 
 /// The prefix of the pseudo-URL with which a node advertises its legacy TCP address among its client URLs.
 /// Other APIs ignore such URLs.
 pub const TCP_URL: &str = "unix://tcp/";
+/// Like [`TCP_URL`], for a port with TLS.
+pub const SECURE_TCP_URL: &str = "unix://secure-tcp/";
 
 impl NodeInfo {
     /// Returns the node's instance ID, which is constant for a member.
@@ -75,8 +77,12 @@ impl EventStoreState {
                 Some(node) => HostPort { host: node.host.clone(), port: node.port },
                 None => parse_host_port(urls.first()?)?,
             };
-            let tcp = member.client_urls.iter().find_map(|url| parse_host_port(url.strip_prefix(TCP_URL)?));
-            let has_tls = urls.first().is_some_and(|url| url.starts_with("https://"));
+            let port_after = |prefix: &str| {
+                member
+                    .client_urls
+                    .iter()
+                    .find_map(|url| Some(parse_host_port(url.strip_prefix(prefix)?)?.port))
+            };
             let second_url = urls.get(1).filter(|_| configured.is_none());
             let internal = second_url.and_then(|url| parse_host_port(url)).unwrap_or_else(|| clients.clone());
             let peers = member.peer_urls.first().and_then(|url| parse_host_port(url)).unwrap_or_default();
@@ -95,8 +101,8 @@ impl EventStoreState {
                 clients,
                 internal,
                 peers,
-                tcp,
-                has_tls,
+                tcp_port: port_after(TCP_URL),
+                secure_tcp_port: port_after(SECURE_TCP_URL),
                 priority: priority_of(member),
             })
         };

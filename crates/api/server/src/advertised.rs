@@ -4,8 +4,8 @@
 //! attributes when they list members to their clients.
 
 const API_PREFIX: &str = "unix://api/";
-/// The prefixes of all attributes. The last two belong to the Event Store API.
-const ATTRIBUTE_PREFIXES: [&str; 3] = [API_PREFIX, "unix://tcp/", "unix://priority/"];
+/// The prefixes of all attributes. All but the first belong to the Event Store API.
+const ATTRIBUTE_PREFIXES: [&str; 4] = [API_PREFIX, "unix://tcp/", "unix://secure-tcp/", "unix://priority/"];
 
 /// Returns the attribute that says that clients reach the additional API `api` at `url`.
 #[must_use]

@@ -71,6 +71,8 @@ pub struct ServerConfig {
     /// The address of the web console: `HOST:PORT`, `PORT`, or `true` for the default. Empty or `false`
     /// disables the console.
     pub console: String,
+    /// Whether the first client port also serves the web console, under `/ui/`.
+    pub console_on_client_port: bool,
     /// The settings of the admin API, which all client ports serve.
     pub admin: AdminConfig,
 }
@@ -99,6 +101,7 @@ impl ServerConfig {
             traces: None,
             api_ports: Vec::new(),
             console: String::new(),
+            console_on_client_port: false,
             admin: AdminConfig::default(),
         }
     }

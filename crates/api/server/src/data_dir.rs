@@ -22,12 +22,12 @@ pub enum DataDirError {
     /// The directory cannot be listed.
     #[error("data-dir: {source}; it must be a directory that this process can read and write")]
     Closed { source: ListDirError },
-    /// The directory contains etcd data that this mode cannot start from.
+    /// The directory contains another system's data that this mode cannot start from.
     #[error(
-        "data-dir: {dir} contains data from {etcd_version}, which 'quorate {mode}' cannot start from. \
+        "data-dir: {dir} contains data from {system}, which 'quorate {mode}' cannot start from. \
          {advice}"
     )]
-    OtherKind { dir: String, etcd_version: &'static str, mode: &'static str, advice: String },
+    OtherKind { dir: String, system: &'static str, mode: &'static str, advice: String },
 }
 
 /// The kind of data in a directory.
@@ -59,6 +59,29 @@ fn has_quorate_entries(names: &BTreeSet<String>) -> bool {
     names.contains("joining")
         || names.contains("new-cluster")
         || names.iter().any(|name| name.starts_with("store-"))
+}
+
+/// Returns whether an entry of a data directory shows that a member of Quorate or etcd has used it.
+pub(crate) fn is_member_data(name: &str) -> bool {
+    matches!(name, "joining" | "wal" | "member" | "taken-over") || name.starts_with("store-")
+}
+
+/// Rejects the database of an Event Store or KurrentDB server. A node cannot read it, and would otherwise
+/// start empty beside it.
+pub fn reject_eventstore_data(dir: &Path) -> Result<(), DataDirError> {
+    let names = names(dir).map_err(|source| DataDirError::Closed { source })?;
+    if has_quorate_entries(&names) || !names.contains("writer.chk") {
+        return Ok(());
+    }
+    Err(DataDirError::OtherKind {
+        dir: dir.display().to_string(),
+        system: "Event Store or KurrentDB",
+        mode: "eventstore",
+        advice:
+            "Start this node with an empty --db, and copy the events from the running server with 'quorate \
+             migrate eventstore'"
+                .to_owned(),
+    })
 }
 
 /// Returns whether this directory contains the data of a Quorate member.
@@ -115,7 +138,7 @@ pub fn etcd_data_error(dir: &Path, etcd_version: &'static str, mode: &'static st
              etcd2' on the new directory"
         ),
     };
-    DataDirError::OtherKind { dir, etcd_version, mode, advice }
+    DataDirError::OtherKind { dir, system: etcd_version, mode, advice }
 }
 
 #[cfg(test)]

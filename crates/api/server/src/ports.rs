@@ -119,9 +119,10 @@ pub(crate) fn add_api_ports(
     inner: Box<dyn ApiBinder>,
 ) -> Result<Box<dyn ApiBinder>, ConfigError> {
     let mut shared_tls = listen.ports.iter().find_map(|port| port.tls.clone());
-    let mut index = validated.listen_client.addresses.len()
-        + validated.listen_http.len()
-        + validated.listen_metrics.len();
+    let mut index = [&validated.listen_client.addresses, &validated.listen_http, &validated.listen_metrics]
+        .map(|addresses| tls::sockets(addresses).len())
+        .iter()
+        .sum::<usize>();
     let mut groups = Vec::new();
     for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
         let protocol_addresses =
@@ -140,7 +141,7 @@ pub(crate) fn add_api_ports(
         };
         let (apis, protocol) = (ApiSet::default(), ProtocolSlot::default());
         listen.ports.splice(index..index, ports(addresses, acceptor.as_ref(), &apis));
-        index += addresses.len();
+        index += tls::sockets(addresses).len();
         for port in ports(&protocol_addresses, acceptor.as_ref(), &ApiSet::default()) {
             listen.ports.push(ListenPort { raw_protocol: Some(protocol.clone()), ..port });
         }
@@ -172,25 +173,28 @@ impl BoundAddrs {
     /// ports.
     pub fn new(validated: &ValidatedConfig, bound: &[ListenAddress]) -> Self {
         let mut rest = bound.iter();
-        let mut next =
-            |count: usize| rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>();
+        let mut next = |addresses: &ListenAddresses| {
+            let count = tls::sockets(addresses).len();
+            rest.by_ref().take(count).filter_map(ListenAddress::addr).collect::<Vec<_>>()
+        };
         let api_ports = validated.config.api_ports.iter().zip(&validated.listen_apis);
         Self {
-            clients: next(validated.listen_client.addresses.len() + validated.listen_http.len()),
-            metrics: next(validated.listen_metrics.len()),
-            api_ports: api_ports.map(|(port, addresses)| (port.setting, next(addresses.len()))).collect(),
+            clients: [next(&validated.listen_client.addresses), next(&validated.listen_http)].concat(),
+            metrics: next(&validated.listen_metrics),
+            api_ports: api_ports.map(|(port, addresses)| (port.setting, next(addresses))).collect(),
         }
     }
 }
 
-/// Returns a listener port for each address.
+/// Returns a listener port for each address. An address that is listed with and without TLS serves both.
 #[must_use]
 pub fn ports(addresses: &ListenAddresses, tls: Option<&Arc<TlsAcceptor>>, apis: &ApiSet) -> Vec<ListenPort> {
     let port = |(address, has_tls): &(ListenAddress, bool)| ListenPort {
         tls: tls.filter(|_| *has_tls).cloned(),
+        accepts_plaintext: tls::has_both_schemes(addresses, address),
         ..ListenPort::plain(address.clone(), apis.clone())
     };
-    addresses.iter().map(port).collect()
+    tls::sockets(addresses).iter().map(port).collect()
 }
 
 /// Returns a listener configuration with the ports of `listen-client-urls` and the limits that apply to all

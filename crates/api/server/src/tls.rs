@@ -1,7 +1,7 @@
 //! Derives the TLS configuration of a member's client and peer ports from its URLs and settings.
 //!
-//! Invariant: a port with an `https://` URL never serves plaintext, and a port with an `http://` URL never
-//! serves TLS.
+//! Invariant: a port serves plaintext only if it has an `http://` URL, and TLS only if it has an `https://`
+//! URL. A client port may have both.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use quorate_tls::{PortKind, TlsAcceptor, TlsConnector, TlsError, TlsIdentity};
 use crate::url::Url;
 use crate::validation::{ConfigError, ValidatedConfig};
 
-pub use quorate_tls::TlsSettings;
+pub use quorate_tls::{FilePassword, TlsSettings};
 
 /// The subdirectory of the data directory that holds auto-generated certificates, as in etcd.
 pub const GENERATED_CERTS_DIR: &str = "fixtures";
@@ -37,6 +37,12 @@ impl PortConfig {
         settings: &TlsSettings,
     ) -> Result<Self, ConfigError> {
         let addresses = listen_addresses(port, setting, urls, settings)?;
+        if port == PortKind::Peer
+            && let Some((address, _)) =
+                addresses.iter().find(|(address, _)| has_both_schemes(&addresses, address))
+        {
+            return Err(ConfigError::PeerPortWithBothSchemes { address: address.to_string() });
+        }
         // A plaintext client port ignores its TLS settings. Peer settings are always checked, because
         // outgoing connections may use them.
         if port == PortKind::Peer || has_tls(&addresses) {
@@ -69,6 +75,14 @@ impl PortConfig {
                 tracing::warn!(%address, "this port is plaintext (http://), so {subject} ignored on it");
             }
         }
+        let skipped = quorate_tls::unavailable_cipher_suites(&self.settings.cipher_suites);
+        if !skipped.is_empty() && self.has_tls() {
+            tracing::warn!(
+                suites = skipped.join(","),
+                "cipher-suites lists obsolete suites, which are not offered; clients must support one of the \
+                 others"
+            );
+        }
         if self.settings.auto_tls && !self.settings.is_self_signed() {
             tracing::warn!("{auto} is ignored because {cert} is set");
         }
@@ -93,6 +107,12 @@ pub fn check_peers_verifiable(settings: &TlsSettings, peer_urls: &[&Url]) -> Res
 
 pub fn has_tls(addresses: &[(ListenAddress, bool)]) -> bool {
     addresses.iter().any(|(_, has_tls)| *has_tls)
+}
+
+/// Returns whether `address` is listed both with and without TLS. Port 0 stands for a different port each time.
+pub fn has_both_schemes(addresses: &[(ListenAddress, bool)], address: &ListenAddress) -> bool {
+    address.addr().is_none_or(|addr| addr.port() != 0)
+        && [false, true].into_iter().all(|has_tls| addresses.contains(&(address.clone(), has_tls)))
 }
 
 /// Resolves URLs to listen addresses. TLS URLs require a certificate.
@@ -185,13 +205,20 @@ fn identity(
     listen.settings.identity(port, dir.as_deref(), &hosts)
 }
 
+/// Returns one entry for each listening socket. An address with both schemes appears once, with TLS.
+pub fn sockets(addresses: &[(ListenAddress, bool)]) -> ListenAddresses {
+    let has_socket =
+        |(address, has_tls): &&(ListenAddress, bool)| *has_tls || !has_both_schemes(addresses, address);
+    addresses.iter().filter(has_socket).cloned().collect()
+}
+
 /// Returns the URLs of the `bound` addresses. `configured` says which of them use TLS.
 pub fn urls(bound: &[ListenAddress], configured: &[(ListenAddress, bool)]) -> Vec<String> {
-    let url = |(address, (_, has_tls)): (&ListenAddress, &(ListenAddress, bool))| match (address, has_tls) {
+    let url = |(address, (_, has_tls)): (&ListenAddress, (ListenAddress, bool))| match (address, has_tls) {
         (ListenAddress::Tcp(addr), true) => format!("https://{addr}"),
         (ListenAddress::Tcp(addr), false) => format!("http://{addr}"),
         (ListenAddress::Unix(path), true) => format!("unixs://{}", path.display()),
         (ListenAddress::Unix(path), false) => format!("unix://{}", path.display()),
     };
-    bound.iter().zip(configured).map(url).collect()
+    bound.iter().zip(sockets(configured)).map(url).collect()
 }

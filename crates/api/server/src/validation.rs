@@ -8,15 +8,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_admin::audit::{AUDIT_DIR, AuditLog};
-use quorate_member::{LOCK_FILE, PeerTls, RESTORED_FILE};
+use quorate_admin::audit::AuditLog;
+use quorate_member::{PeerTls, RESTORED_FILE};
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::listener::{BODIES_BYTES_MAX, BodyBudget};
 use quorate_tls::{PortKind, TlsError};
 
 use crate::config::ServerConfig;
 use crate::console::ConsoleAddress;
-use crate::data_dir::BOOTSTRAP_VOTE_FILES;
+use crate::data_dir;
 use crate::initial_cluster::{self, InitialMember};
 use crate::ports::ApiPort;
 use crate::tls::{self, ListenAddresses, PortConfig};
@@ -41,6 +41,12 @@ pub enum ConfigError {
     /// A setting lists the same URL more than once.
     #[error("{setting}: {text:?} is listed more than once")]
     DuplicateUrl { setting: &'static str, text: String },
+    /// A peer address is listed both with and without TLS.
+    #[error(
+        "listen-peer-urls: {address} is listed with both http:// and https://, which only client ports \
+         support; give each scheme its own port"
+    )]
+    PeerPortWithBothSchemes { address: String },
     /// A setting that requires a URL has none.
     #[error("{setting}: at least one URL is required")]
     NoUrl { setting: &'static str },
@@ -229,13 +235,10 @@ impl ServerConfig {
         if data_dir.join(RESTORED_FILE).exists() {
             return false;
         }
-        // A failed start leaves behind generated certificates, the lock file and the bootstrap vote. These do
-        // not count as data, and neither does the audit log.
+        // Other entries are common in a new directory: `lost+found` on a volume, the files that k3s puts
+        // there, and the certificates and lock file of a failed start.
         let is_data = |entry: std::io::Result<std::fs::DirEntry>| {
-            let mut leftovers = [tls::GENERATED_CERTS_DIR, LOCK_FILE, quorate_member::MOVED_FILE, AUDIT_DIR]
-                .into_iter()
-                .chain(BOOTSTRAP_VOTE_FILES);
-            entry.map_or(true, |entry| leftovers.all(|name| entry.file_name() != name))
+            entry.map_or(true, |entry| data_dir::is_member_data(&entry.file_name().to_string_lossy()))
         };
         std::fs::read_dir(data_dir).is_ok_and(|mut entries| entries.any(is_data))
     }

@@ -4,7 +4,7 @@
 use quorate_server::settings::{Notice, Severity};
 use tracing::level_filters::LevelFilter;
 
-pub use quorate_logging::{Format, Settings};
+pub use quorate_logging::{Format, LogRotation, Settings};
 
 /// Installs the global log subscriber.
 pub fn install(settings: &Settings) -> anyhow::Result<()> {

@@ -88,7 +88,7 @@ pub fn report_stopped(stopped: &quorate::MemberStopped) -> ExitCode {
         info!("{stopped}");
         return ExitCode::SUCCESS;
     }
-    error!("{stopped}");
+    error!(fatal = true, "{stopped}");
     ExitCode::FAILURE
 }
 

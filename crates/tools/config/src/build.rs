@@ -56,6 +56,7 @@ impl Tls {
             versions: TlsVersions { min: self.min_version, max: self.max_version },
             cipher_suites: self.cipher_suites.clone(),
             self_signed_years: self.self_signed_years,
+            ..TlsSettings::default()
         }
     }
 
@@ -203,6 +204,7 @@ impl Config {
                 true => without_scheme(&self.listen_urls(Api::Console)[0]).to_owned(),
                 false => String::new(),
             },
+            console_on_client_port: false,
         }
     }
 
@@ -244,7 +246,9 @@ impl Config {
         let tcp = self
             .eventstore_tcp_url()
             .and_then(|url| self.advertised(self.eventstore.tcp_advertise.as_slice(), &[url]));
-        let tcp = tcp.map(|urls| format!("{}{}", eventstore::TCP_URL, without_scheme(&urls[0])));
+        let has_tls = self.eventstore_tcp_url().is_some_and(|url| url.starts_with("https://"));
+        let tcp_prefix = if has_tls { eventstore::SECURE_TCP_URL } else { eventstore::TCP_URL };
+        let tcp = tcp.map(|urls| format!("{tcp_prefix}{}", without_scheme(&urls[0])));
         let apis = other_apis.iter().filter(|api| !is_listed(api)).filter_map(attribute);
         apis.chain(tcp).chain(eventstore::priority_url(self.eventstore.priority)).collect()
     }
@@ -346,6 +350,8 @@ impl Config {
         eventstore::server::NodeOptions {
             api: self.eventstore_config(stop),
             tcp_address: self.eventstore_tcp_url().map(|url| without_scheme(&url).to_owned()),
+            tcp_without_tls: false,
+            secure_tcp_address: None,
             gossip: seeds.map(|seeds| GossipOptions {
                 seeds,
                 cluster_size: gossip.cluster_size,

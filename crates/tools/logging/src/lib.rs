@@ -52,7 +52,7 @@ pub struct Settings {
     /// The outputs. Each is `default`, `stderr`, `stdout`, `systemd/journal`, or the path of a file to append
     /// to.
     pub outputs: Vec<String>,
-    /// The rotation policy, which applies when the only output is a file.
+    /// The rotation policy, which applies to the output that is a file.
     pub rotation: Option<LogRotation>,
 }
 
@@ -164,7 +164,10 @@ where
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         let mut fields = EventFields::default();
         event.record(&mut fields);
-        let level = event.metadata().level().as_str().to_ascii_lowercase();
+        let level = match fields.others.remove(FATAL_FIELD) {
+            Some(_) => "fatal".to_owned(),
+            None => event.metadata().level().as_str().to_ascii_lowercase(),
+        };
         let target = event.metadata().target();
         match self.format {
             Format::Json => {
@@ -209,6 +212,10 @@ where
         }
     }
 }
+
+/// An event with this field is logged at etcd's level `fatal`, by which scripts recognize that the process is
+/// about to exit.
+const FATAL_FIELD: &str = "fatal";
 
 /// The keys at the start of every JSON line. Event fields with these names are dropped.
 const RESERVED_KEYS: [&str; 4] = ["level", "ts", "logger", "msg"];

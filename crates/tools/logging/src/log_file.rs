@@ -41,11 +41,8 @@ pub enum RotationError {
     /// The JSON is malformed or has an unknown field.
     #[error("log-rotation-config-json: {0}")]
     Json(#[from] serde_json::Error),
-    /// The named option is enabled but not supported.
-    #[error("log-rotation-config-json: {0:?} is not supported yet; omit it or set it to false")]
-    NotSupportedYet(&'static str),
-    /// `log-outputs` is not the path of exactly one file.
-    #[error("enable-log-rotation: log-outputs must be the path of exactly one file")]
+    /// `log-outputs` does not include exactly one file.
+    #[error("enable-log-rotation: log-outputs must include the path of exactly one file")]
     NotOneFile,
 }
 
@@ -60,21 +57,40 @@ struct RotationJson {
     compress: bool,
 }
 
+impl RotationJson {
+    /// Parses the JSON. Go matches field names regardless of case.
+    fn parse(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(&text.to_ascii_lowercase())
+    }
+}
+
 impl LogRotation {
+    /// Returns a policy that rotates a file at `bytes_max` and retains `backups_max` rotated files.
+    #[must_use]
+    pub fn by_size(bytes_max: u64, backups_max: usize) -> Self {
+        Self { bytes_max, age_max: None, backups_max: Some(backups_max) }
+    }
+
+    /// Returns a warning for each option in the value of `log-rotation-config-json` that has no effect.
+    #[must_use]
+    pub fn ignored_options(text: &str) -> Vec<&'static str> {
+        let json = RotationJson::parse(text).unwrap_or_default();
+        let options = [
+            (json.localtime, "log-rotation-config-json: localtime has no effect: file names use UTC"),
+            (json.compress, "log-rotation-config-json: compress has no effect: files are not compressed"),
+        ];
+        options.into_iter().filter_map(|(is_set, warning)| is_set.then_some(warning)).collect()
+    }
+
     /// Parses the value of `log-rotation-config-json` and checks that `outputs` can be rotated.
     ///
     /// # Errors
-    /// Returns a [`RotationError`] if the JSON is invalid, it enables an unsupported option, or `outputs` is
-    /// not exactly one file. Correct the setting named in the message.
+    /// Returns a [`RotationError`] if the JSON is invalid, or `outputs` does not include exactly one
+    /// file. Correct the setting named in the message.
     pub fn parse(text: &str, outputs: &[String]) -> Result<Self, RotationError> {
-        let json: RotationJson = serde_json::from_str(text)?;
-        for (name, enabled) in [("localtime", json.localtime), ("compress", json.compress)] {
-            if enabled {
-                return Err(RotationError::NotSupportedYet(name));
-            }
-        }
-        let one_file = matches!(outputs, [only] if !matches!(only.as_str(), "default" | "stderr" | "stdout" | crate::journal::OUTPUT));
-        if !one_file {
+        let json = RotationJson::parse(text)?;
+        let is_file = |name: &str| !matches!(name, "default" | "stderr" | "stdout" | crate::journal::OUTPUT);
+        if outputs.iter().filter(|name| is_file(name)).count() != 1 {
             return Err(RotationError::NotOneFile);
         }
         let megabytes = if json.maxsize == 0 { MEGABYTES_DEFAULT } else { json.maxsize };
@@ -305,7 +321,6 @@ mod tests {
             ("{", "log-rotation-config-json: EOF"),
             (r#"{"maxsize": -1}"#, "log-rotation-config-json: invalid value"),
             (r#"{"max": 1}"#, "unknown field `max`"),
-            (r#"{"compress": true}"#, "\"compress\" is not supported yet"),
         ] {
             let error = parse(text).expect_err(text).to_string();
             assert!(error.contains(expected), "{error}");

@@ -7,30 +7,45 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use quorate::Server;
 use quorate::eventstore::{self, Settings};
-use quorate_api_eventstore::settings::{Command, EventStoreStartup, page, read};
-use quorate_command::logging::{self, Format};
+use quorate_api_eventstore::server::is_live;
+use quorate_api_eventstore::settings::{Command, EventStoreStartup, Installation, page, read};
+use quorate_command::logging::{self, Format, LogRotation};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{memory, print};
 use quorate_server::settings::{Notice, Severity};
 use tracing::{error, info, warn};
 
 /// The executable names of the servers that this command replaces.
-pub const NAMES: [&str; 5] =
-    ["eventstore", "EventStore.ClusterNode", "EventStore.ClusterNode.exe", "eventstored", "kurrentd"];
+pub const NAMES: [&str; 6] = [
+    "eventstore",
+    "KurrentDB",
+    "EventStore.ClusterNode",
+    "EventStore.ClusterNode.exe",
+    "eventstored",
+    "kurrentd",
+];
 /// The name of the log file that is written in addition to standard output.
 const LOG_FILE: &str = "eventstore.log";
 
+/// Returns whether the binary was invoked under the name of one of the original servers.
+fn has_original_name() -> bool {
+    let program = std::env::args_os().next().unwrap_or_default();
+    Path::new(&program).file_name().is_some_and(|name| NAMES.iter().any(|original| name == *original))
+}
+
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
+    let installation = Installation::detect(has_original_name());
     let read_file = |path: &str| match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {path}: {error}")),
     };
-    let mut startup = match read(arguments, process::variables(), &read_file) {
+    let mut startup = match read(arguments, process::variables(), &installation, &read_file) {
         Ok(Command::Help) => return print::text(&page()),
         Ok(Command::Version) => return print::line(&quorate_command::version::quorate_line()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
+        Ok(Command::HealthCheck(address)) => return check_health(&address),
         Ok(Command::Start(startup)) => startup,
         Err(problem) => {
             eprintln!("quorate eventstore: {problem}\nRun 'quorate eventstore --help' for the options.");
@@ -46,6 +61,17 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
+/// Runs the container image's health check, for which the image has neither a shell nor curl.
+fn check_health(address: &str) -> ExitCode {
+    match process::runtime().map(|runtime| runtime.block_on(is_live(address))) {
+        Ok(true) => ExitCode::SUCCESS,
+        _ => {
+            eprintln!("quorate eventstore: the node at {address} is not live");
+            ExitCode::FAILURE
+        }
+    }
+}
+
 fn install_log(startup: &EventStoreStartup) -> anyhow::Result<()> {
     let mut outputs = vec!["stdout".to_owned()];
     if let Some(dir) = &startup.log_dir {
@@ -55,9 +81,9 @@ fn install_log(startup: &EventStoreStartup) -> anyhow::Result<()> {
     }
     logging::install(&logging::Settings {
         level: startup.log_level,
-        format: Format::Console,
+        format: if startup.logs_json { Format::Json } else { Format::Console },
         outputs,
-        rotation: None,
+        rotation: Some(LogRotation::by_size(startup.log_file_bytes_max, startup.log_files_max)),
     })
 }
 

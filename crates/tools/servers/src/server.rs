@@ -35,7 +35,7 @@ pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode 
         }
     };
     run(settings, selection_notice).unwrap_or_else(|error| {
-        error!("the member is stopping: {}", print::error_chain(&error));
+        error!(fatal = true, "the member is stopping: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }

@@ -1,13 +1,15 @@
 //! Parses the configuration file: YAML or JSON with etcd's keys, which are the flag names.
 //!
 //! TLS settings are in the sections `client-transport-security` and `peer-transport-security`, and discovery
-//! settings in `discovery-config`. Durations are integer nanoseconds, as in etcd. A key without a value keeps
-//! its default. An unknown key is an error, because a misspelled key would otherwise be silently ignored.
+//! settings in `discovery-config`. A duration is in nanoseconds unless it has a unit. As in etcd, keys are
+//! case-insensitive, the last of two equal keys wins, and a key without a value keeps its default. etcd
+//! ignores unknown keys, so they only produce a warning.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
+use serde_saphyr::{DuplicateKeyPolicy, Options};
 
 use super::values::{FlagValues, ValueSource};
 use super::{Flag, ValueKind, find};
@@ -19,8 +21,6 @@ pub enum ConfigFileError {
     Unreadable { path: PathBuf, source: std::io::Error },
     #[error("the configuration file {path} is not valid YAML: {reason}")]
     Malformed { path: PathBuf, reason: String },
-    #[error("unknown key {key:?} in the configuration file {path}")]
-    UnknownKey { path: PathBuf, key: String },
     #[error("invalid value for {key:?} in the configuration file {path}: {reason}")]
     BadValue { path: PathBuf, key: String, reason: String },
 }
@@ -53,6 +53,8 @@ const REMOVED_PROXY_KEYS: [&str; 6] = [
 const CLIENT_SECTION: &str = "client-transport-security";
 const PEER_SECTION: &str = "peer-transport-security";
 const DISCOVERY_SECTION: &str = "discovery-config";
+const SOCKET_SECTION: &str = "socket-options";
+const SECTIONS: [&str; 4] = [CLIENT_SECTION, PEER_SECTION, DISCOVERY_SECTION, SOCKET_SECTION];
 /// The sections nested in `discovery-config`.
 const NESTED_SECTIONS: [&str; 3] =
     ["discovery-config.client", "discovery-config.client.secure", "discovery-config.client.auth"];
@@ -69,29 +71,31 @@ pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
     let root: BTreeMap<String, YamlNode> = if text.trim().is_empty() {
         BTreeMap::new()
     } else {
-        serde_saphyr::from_str(text).map_err(|error| ConfigFileError::Malformed {
+        let options = Options { duplicate_keys: DuplicateKeyPolicy::LastWins, ..Options::default() };
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| ConfigFileError::Malformed {
             path: path.to_owned(),
             reason: error.to_string(),
         })?
     };
     let mut values = FlagValues::default();
     for (key, node) in &root {
+        let key = &key.to_ascii_lowercase();
         let bad_value =
             |reason| ConfigFileError::BadValue { path: path.to_owned(), key: key.clone(), reason };
         match (key.as_str(), node) {
-            (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, YamlNode::Null) => {}
-            (section @ (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION), YamlNode::Map(inner)) => {
+            (section, YamlNode::Null) if SECTIONS.contains(&section) => {}
+            (section, YamlNode::Map(inner)) if SECTIONS.contains(&section) => {
                 for (full_key, inner_key, inner_node) in flatten_section(section, inner) {
                     // etcd accepts this key in both sections, but uses it only in the peer section.
                     if (section, inner_key) == (CLIENT_SECTION, "skip-client-san-verification") {
                         values.warn(format!("{full_key} is accepted but ignored for clients"));
                         continue;
                     }
-                    let flag = section_flag(section, inner_key);
+                    let flag = section_flag(section, &inner_key.to_ascii_lowercase());
                     set_from_node(&mut values, flag, &full_key, inner_node, path)?;
                 }
             }
-            (CLIENT_SECTION | PEER_SECTION | DISCOVERY_SECTION, _) => {
+            (section, _) if SECTIONS.contains(&section) => {
                 return Err(bad_value("must be a section that contains keys and values".to_owned()));
             }
             (removed, _) if REMOVED_PROXY_KEYS.contains(&removed) => {
@@ -105,6 +109,10 @@ pub fn parse(text: &str, path: &Path) -> Result<FlagValues, ConfigFileError> {
                 });
                 let gates = gates.collect::<Result<Vec<_>, _>>().map_err(bad_value)?;
                 set_from_node(&mut values, find(key), key, &YamlNode::Text(gates.join(",")), path)?;
+            }
+            // etcd spells this key differently from its flag.
+            ("experimental-snapshot-catch-up-entries", _) => {
+                set_from_node(&mut values, find("snapshot-catchup-entries"), key, node, path)?;
             }
             _ => set_from_node(&mut values, find(key), key, node, path)?,
         }
@@ -142,6 +150,7 @@ fn section_flag(section: &str, key: &str) -> Option<&'static Flag> {
         (PEER_SECTION, "allowed-cn" | "allowed-cns") => "peer-cert-allowed-cn".to_owned(),
         (PEER_SECTION, "allowed-hostname" | "allowed-hostnames") => "peer-cert-allowed-hostname".to_owned(),
         (PEER_SECTION, key) => format!("peer-{key}"),
+        (SOCKET_SECTION, key) => format!("socket-{key}"),
         (_, "username") => "discovery-user".to_owned(),
         (_, key) => format!("discovery-{key}"),
     };
@@ -155,10 +164,11 @@ fn set_from_node(
     node: &YamlNode,
     path: &Path,
 ) -> Result<(), ConfigFileError> {
-    let flag = flag
-        .filter(|flag| !matches!(flag.name, "config-file" | "version"))
-        .ok_or_else(|| ConfigFileError::UnknownKey { path: path.to_owned(), key: key.to_owned() })?;
-    if matches!(node, YamlNode::Null) {
+    let Some(flag) = flag.filter(|flag| !matches!(flag.name, "config-file" | "version")) else {
+        values.warn(format!("unknown key {key:?} in the configuration file {} is ignored", path.display()));
+        return Ok(());
+    };
+    if matches!(node, YamlNode::Null) || matches!(node, YamlNode::Text(text) if text.is_empty()) {
         return Ok(());
     }
     to_flag_text(node, flag.kind)
@@ -170,11 +180,11 @@ fn set_from_node(
 fn to_flag_text(node: &YamlNode, kind: ValueKind) -> Result<String, String> {
     match (node, kind) {
         (YamlNode::Int(nanoseconds), ValueKind::Duration) => Ok(format!("{nanoseconds}ns")),
-        (_, ValueKind::Duration) => Err("must be a duration in integer nanoseconds".to_owned()),
+        // Tools that pass the file through JSON write large numbers with an exponent, such as `8e+09`.
+        (YamlNode::Float(value), ValueKind::Duration) if value.fract() == 0.0 => Ok(format!("{value}ns")),
         (YamlNode::Bool(value), _) => Ok(value.to_string()),
         (YamlNode::Int(value), _) => Ok(value.to_string()),
         (YamlNode::Uint(value), _) => Ok(value.to_string()),
-        (YamlNode::Float(_), ValueKind::Int | ValueKind::Uint) => Err("must be an integer".to_owned()),
         (YamlNode::Float(value), _) => Ok(value.to_string()),
         (YamlNode::Text(value), _) => Ok(value.clone()),
         (YamlNode::List(items), ValueKind::List) => {
@@ -237,29 +247,43 @@ mod tests {
             ("u".into(), "ca.pem".into())
         );
         assert!(!values.bool("discovery-insecure-transport"));
-        let error = file("discovery-config: {client: {secure: {ca: x}}}\n")
-            .expect_err("the unknown key is rejected")
-            .to_string();
-        assert!(error.contains("\"discovery-config.client.secure.ca\""), "{error}");
+    }
+
+    #[test]
+    fn unknown_keys_are_reported_and_ignored() {
+        for (text, key) in [
+            ("nmae: a\n", "nmae"),
+            ("peer-transport-security: {cert: x}\n", "peer-transport-security.cert"),
+            ("discovery-config: {client: {secure: {ca: x}}}\n", "discovery-config.client.secure.ca"),
+        ] {
+            let expected = format!("unknown key {key:?} in the configuration file q.yaml is ignored");
+            assert_eq!(file(text).expect(text).notices[0].text, expected);
+        }
+    }
+
+    #[test]
+    fn generated_files_are_read_as_leniently_as_etcd_reads_them() {
+        let values = file(
+            "name: a\nname: b\nData-Dir: d\nlisten-peer-urls: ''\nsnapshot-count: 0\nquota-backend-bytes: 8e+09\n\
+             watch-progress-notify-interval: 5s\nsocket-options: {reuse-port: true}\n",
+        )
+        .expect("the file is valid");
+        assert_eq!((values.text("name"), values.text("data-dir")), ("b".into(), "d".into()));
+        assert!(!values.is_set("listen-peer-urls") && values.bool("socket-reuse-port"));
+        assert_eq!(
+            (values.uint("snapshot-count"), values.int("quota-backend-bytes")),
+            (100_000, 8_000_000_000)
+        );
+        assert_eq!(values.duration("watch-progress-notify-interval").as_secs(), 5);
     }
 
     #[test]
     fn errors_name_the_key() {
         for (text, expected) in [
-            ("nmae: a\n", "unknown key \"nmae\" in the configuration file q.yaml"),
-            (
-                "peer-transport-security: {cert: x}\n",
-                "unknown key \"peer-transport-security.cert\" in the configuration file q.yaml",
-            ),
             (
                 "heartbeat-interval: soon\n",
                 "invalid value for \"heartbeat-interval\" in the configuration file q.yaml: must be an \
                  integer",
-            ),
-            (
-                "warning-apply-duration: 100ms\n",
-                "invalid value for \"warning-apply-duration\" in the configuration file q.yaml: must be \
-                 a duration in integer nanoseconds",
             ),
             (
                 "name: [a]\n",
@@ -268,7 +292,7 @@ mod tests {
         ] {
             assert_eq!(file(text).expect_err(text).to_string(), expected);
         }
-        for malformed in ["name: 'a\n", "- a\n- b\n", "name: a\nname: b\n", "{"] {
+        for malformed in ["name: 'a\n", "- a\n- b\n", "{"] {
             assert!(matches!(file(malformed), Err(ConfigFileError::Malformed { .. })), "{malformed:?}");
         }
     }

@@ -8,17 +8,19 @@ use quorate_member::InitialState;
 use quorate_net::listener::WebRules;
 use quorate_server::settings::Notice;
 use quorate_server::traces::TraceSettings;
+use quorate_server::url::Url;
 use quorate_server::validation::ConfigError;
 use quorate_tls::{TlsError, TlsSettings, TlsVersion, TlsVersionRange as TlsVersions};
 use tracing::level_filters::LevelFilter;
 
+use super::addresses::{self, listen_urls};
 use super::auth_token::{self, AuthTokenError};
 use super::auto_compaction::{self, RetentionError};
 use super::config_file::{self, ConfigFileError};
 use super::discovery::{self, DiscoverySettingsError};
 use super::environment::{self, EnvVariableError};
 use super::feature_gates;
-use super::values::{FlagValues, UnsupportedFlagError};
+use super::values::{FlagValues, UnsupportedFlagError, ValueSource};
 use crate::discovery::Discovery;
 use crate::server::{ClientLimits, Config};
 
@@ -38,6 +40,11 @@ pub enum SettingsError {
     Discovery(#[from] DiscoverySettingsError),
     #[error("advertise-client-urls is required when listen-client-urls is set explicitly")]
     NotAdvertised,
+    #[error(
+        "{flag} is set, but {urls_flag} has no https:// URL, so no certificate would be checked; use \
+         https://, or remove {flag}"
+    )]
+    CertAuthWithoutTls { flag: &'static str, urls_flag: &'static str },
     #[error(transparent)]
     Token(#[from] AuthTokenError),
     #[error(transparent)]
@@ -96,25 +103,45 @@ impl Settings {
                 "--log-rotation-config-json has no effect without --enable-log-rotation",
             ));
         }
+        if values.bool("enable-log-rotation") {
+            let ignored = LogRotation::ignored_options(&values.text("log-rotation-config-json"));
+            notices.extend(ignored.into_iter().map(Notice::warning));
+        }
         notices
             .extend(feature_gates::warnings(&values.text("feature-gates")).into_iter().map(Notice::warning));
         let config = config(values)?;
         config.check()?;
+        check_cert_auth(values)?;
         let (discovery, lock_memory) = (discovery::from_values(values)?, values.bool("memory-mlock"));
         Ok(Self { config, discovery, log: log_settings(values)?, lock_memory, notices })
     }
 }
 
+/// Rejects a request to authenticate by certificate that no port would enforce. etcd only warns about it.
+fn check_cert_auth(values: &FlagValues) -> Result<(), SettingsError> {
+    for (flag, urls_flag) in
+        [("client-cert-auth", "listen-client-urls"), ("peer-client-cert-auth", "listen-peer-urls")]
+    {
+        let has_tls = values.list(urls_flag).iter().any(|url| Url::parse(url).is_ok_and(|url| url.is_tls()));
+        // A single member often keeps the default peer URL, which other hosts cannot reach.
+        let is_unused = urls_flag == "listen-peer-urls" && !values.is_set(urls_flag);
+        if values.bool(flag) && !has_tls && !is_unused {
+            return Err(SettingsError::CertAuthWithoutTls { flag, urls_flag });
+        }
+    }
+    Ok(())
+}
+
 fn config(values: &FlagValues) -> Result<Config, SettingsError> {
     let size = |name: &str| usize::try_from(values.uint(name)).unwrap_or(usize::MAX);
     let mut config = Config::new(values.text("name"))
-        .listen_client_urls(values.list("listen-client-urls"))
-        .listen_client_http_urls(values.list("listen-client-http-urls"))
-        .listen_metrics_urls(values.list("listen-metrics-urls"))
+        .listen_client_urls(listen_urls(values, "listen-client-urls"))
+        .listen_client_http_urls(listen_urls(values, "listen-client-http-urls"))
+        .listen_metrics_urls(listen_urls(values, "listen-metrics-urls"))
         .console(values.text("console"))
-        .listen_peer_urls(values.list("listen-peer-urls"))
-        .advertise_peer_urls(values.list("initial-advertise-peer-urls"))
-        .initial_cluster(values.text("initial-cluster"))
+        .listen_peer_urls(listen_urls(values, "listen-peer-urls"))
+        .advertise_peer_urls(addresses::advertised_peer_urls(values))
+        .initial_cluster(addresses::initial_members(values))
         .initial_cluster_token(values.text("initial-cluster-token"))
         .heartbeat_interval(Duration::from_millis(values.uint("heartbeat-interval")))
         .election_timeout(Duration::from_millis(values.uint("election-timeout")))
@@ -144,8 +171,11 @@ fn config(values: &FlagValues) -> Result<Config, SettingsError> {
     if quota != 0 {
         config = config.quota_bytes(u64::try_from(quota).ok());
     }
-    // As in etcd, explicit listen URLs require explicit advertised URLs, because the two often differ.
-    if values.is_set("listen-client-urls") && !values.is_set("advertise-client-urls") {
+    // As in etcd, explicit listen URLs require explicit advertised URLs, because the two often differ. etcd
+    // does not check this in a configuration file.
+    if values.source("listen-client-urls") > Some(ValueSource::File)
+        && !values.is_set("advertise-client-urls")
+    {
         return Err(SettingsError::NotAdvertised);
     }
     config = config.advertise_client_urls(values.list("advertise-client-urls"));
@@ -220,15 +250,16 @@ fn tls_settings(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsErr
             max: version("tls-max-version", TlsVersion::Tls13)?,
         },
         self_signed_years: u32::try_from(values.uint("self-signed-cert-validity")).unwrap_or(u32::MAX),
-        client_cert_optional: false,
+        ..TlsSettings::default()
     })
 }
 
 fn log_settings(values: &FlagValues) -> Result<logging::Settings, RotationError> {
     let level = match values.text("log-level").as_str() {
+        _ if values.bool("debug") => LevelFilter::DEBUG,
         "debug" => LevelFilter::DEBUG,
         "warn" => LevelFilter::WARN,
-        "error" | "panic" | "fatal" => LevelFilter::ERROR,
+        "error" | "dpanic" | "panic" | "fatal" => LevelFilter::ERROR,
         _ => LevelFilter::INFO,
     };
     let format = if values.text("log-format") == "console" { Format::Console } else { Format::Json };

@@ -3,11 +3,12 @@
 //!
 //! Invariants:
 //!
-//! - Every flag that etcd 3.6 or 3.7 accepts appears in the table exactly once, with etcd's default.
+//! - Every flag that etcd 3.4 to 3.7 accepts appears in the table exactly once, with etcd's default.
 //! - No setting is silently ignored. It takes effect, is rejected, or produces a notice that it has no
 //!   effect.
 //! - Values from all sources are parsed in one place, [`ValueKind::parse`].
 
+mod addresses;
 mod auth_token;
 mod auto_compaction;
 mod command_line;
@@ -137,8 +138,10 @@ impl ValueKind {
             Self::Duration => go_values::duration(text).map(FlagValue::Duration),
             Self::Text | Self::List => Ok(FlagValue::Text(text.to_owned())),
             Self::Gates => feature_gates::check(text).map(|()| FlagValue::Text(text.to_owned())),
-            Self::Choice(choices) if choices.contains(&text) => Ok(FlagValue::Text(text.to_owned())),
-            Self::Choice(choices) => Err(format!("must be one of: {}", choices.join(", "))),
+            Self::Choice(choices) => match choices.iter().find(|choice| choice.eq_ignore_ascii_case(text)) {
+                Some(&choice) => Ok(FlagValue::Text(choice.to_owned())),
+                None => Err(format!("must be one of: {}", choices.join(", "))),
+            },
         }
     }
 

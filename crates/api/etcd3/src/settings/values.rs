@@ -1,11 +1,22 @@
 //! The flag values that were set, their sources, and the notices to log once logging is initialized.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_server::settings::Notice;
 
-use super::{Flag, FlagSupport, FlagValue, find};
+use super::{Flag, FlagSupport, FlagValue, ValueKind, find};
+
+/// The flags for which etcd uses its default if they are 0, as they are in generated configuration files.
+const ZERO_MEANS_DEFAULT: [&str; 7] = [
+    "auth-token-ttl",
+    "bcrypt-cost",
+    "experimental-watch-progress-notify-interval",
+    "max-concurrent-streams",
+    "self-signed-cert-validity",
+    "snapshot-count",
+    "watch-progress-notify-interval",
+];
 
 /// The source of a value. Later variants take precedence over earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +42,12 @@ pub struct FlagValues {
 impl FlagValues {
     /// Parses and stores a value for `flag`, unless it already has one from a source with higher precedence.
     pub(super) fn set(&mut self, flag: &'static Flag, text: &str, source: ValueSource) -> Result<(), String> {
-        let value = flag.kind.parse(text)?;
+        let is_choice = matches!(flag.kind, ValueKind::Choice(_));
+        let value =
+            if is_choice && text.is_empty() { flag.default_value() } else { flag.kind.parse(text)? };
+        let is_zero = matches!(value, FlagValue::Uint(0) | FlagValue::Duration(0));
+        let value =
+            if is_zero && ZERO_MEANS_DEFAULT.contains(&flag.name) { flag.default_value() } else { value };
         let target = match flag.support {
             FlagSupport::Renamed(target) => {
                 self.warn(format!("--{} is a deprecated alias of --{target}", flag.name));
@@ -71,10 +87,12 @@ impl FlagValues {
         Some(self.text(name)).filter(|text| !text.is_empty())
     }
 
-    /// Returns the non-empty items of a comma-separated list.
+    /// Returns the non-empty items of a comma-separated list. As in etcd, a repeated item counts once.
     #[must_use]
     pub fn list(&self, name: &str) -> Vec<String> {
-        self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+        let (text, mut seen) = (self.text(name), BTreeSet::new());
+        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty() && seen.insert(*item));
+        items.map(str::to_owned).collect()
     }
 
     #[must_use]

@@ -13,7 +13,7 @@ use quorate_server::ports::listen_config;
 use quorate_server::server::HandleSource;
 use quorate_server::tls;
 use quorate_server::validation::ValidatedConfig;
-use quorate_tls::{TlsConnector, TlsError};
+use quorate_tls::{PortKind, TlsConnector, TlsError, TlsSettings};
 use tokio::task::JoinSet;
 
 use super::bootstrap_vote;
@@ -163,11 +163,26 @@ pub(super) async fn supply_peer_hints(
     }
 }
 
+/// Returns whether the node at `address` (`HOST:PORT`) reports that it is live, with or without TLS. Its
+/// certificate is not verified.
+pub async fn is_live(address: &str) -> bool {
+    let unverified = TlsSettings { auto_tls: true, ..TlsSettings::default() };
+    let connector = TlsConnector::new(PortKind::Client, &unverified, None, &[]).ok();
+    for scheme in ["https", "http"] {
+        let request = HttpRequest::get(format!("{scheme}://{address}/health/live")).send(connector.as_ref());
+        if let Ok(Ok(response)) = tokio::time::timeout(GOSSIP_TIMEOUT, request).await {
+            return response.status == 204;
+        }
+    }
+    false
+}
+
 /// Polls the other nodes until a cluster is agreed on or found, and meanwhile responds to their polls on the
 /// client ports. The ports are released before it returns.
 pub(crate) async fn discover_cluster(
     options: &GossipOptions,
     validated: &ValidatedConfig,
+    serves_statistics: bool,
 ) -> Result<DiscoveredCluster, GossipError> {
     let (seeds, size) = (&options.seeds, options.cluster_size);
     let own_url = validated.config.effective_peer_urls()[0].clone();
@@ -181,9 +196,10 @@ pub(crate) async fn discover_cluster(
         is_read_only: options.read_only,
         ..BootstrapState::default()
     };
-    let status_api = BootstrapApi::default();
+    let status_api = BootstrapApi::new(serves_statistics);
     status_api.publish(status.clone());
     let (acceptor, connector) = (tls::client_acceptor(validated)?, tls::peer_tls(validated)?.connector);
+    let connector = connector.filter(|_| acceptor.is_some());
     let mut config = listen_config(validated, acceptor.as_ref(), &ApiSet::of(status_api.clone()));
     (config.net_threads, config.stop_timeout) = (1, Duration::ZERO);
     let serving = listener::serve(config)?;

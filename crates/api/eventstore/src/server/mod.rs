@@ -5,6 +5,8 @@
 //! the existing cluster (see the `gossip` module).
 
 mod bootstrap_vote;
+mod certificates;
+mod clients;
 mod gossip;
 
 use std::collections::BTreeSet;
@@ -12,23 +14,26 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_member::{InitialState, JoinConfig, RunningMember};
+use quorate_member::{InitialState, JoinConfig, ListenAddress, RunningMember};
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_net::listener::{ApiSet, ListenPort, ProtocolSlot};
 use quorate_replica::joining::JoinPolicy;
 use quorate_server::config::ServerConfig;
+use quorate_server::data_dir::reject_eventstore_data;
 use quorate_server::ports::{ApiPort, PortServices, listen_config};
 use quorate_server::server::{self, ApiBinder, Server, ServerParts, SharedApis};
 use quorate_server::tls;
 use quorate_server::traces::TraceExporter;
 use quorate_server::url::Url;
 use quorate_server::validation::{ConfigError, ValidatedConfig};
-use quorate_tls::TlsError;
+use quorate_tls::TlsAcceptor;
 use tokio::sync::Notify;
 
 use crate::{EventStore, InitialAccounts, NodeAddress, ProjectionsConfig};
 
-pub use gossip::{GossipError, GossipOptions, GossipSeeds};
+pub use certificates::{Certificates, PlaintextPorts};
+pub use clients::{ClientOptions, KeepAlive};
+pub use gossip::{GossipError, GossipOptions, GossipSeeds, is_live};
 
 /// The maximum number of learners in a cluster. Nodes that join concurrently are all learners at first.
 const LEARNERS_MAX: usize = 16;
@@ -36,6 +41,8 @@ const LEARNERS_MAX: usize = 16;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The allowance for an append's size beyond its events: their IDs and virtual stream entries.
 const APPEND_OVERHEAD_BYTES: usize = 1 << 20;
+/// The name of the optional Unix socket in the data directory.
+const UNIX_SOCKET: &str = "kurrent.sock";
 
 /// The settings of an Event Store node. [`Settings::new`] provides the defaults.
 #[derive(Clone, Debug)]
@@ -54,6 +61,8 @@ pub struct Settings {
     pub internal_http_port: Option<u16>,
     /// An optional port on the external network that serves the legacy TCP protocol.
     pub tcp_port: Option<u16>,
+    /// Further options for the client ports.
+    pub clients: ClientOptions,
     /// The address of the web console. See [`ServerConfig::console`].
     pub console: String,
     /// The host names that browsers may use to reach the node without TLS, besides `localhost` and the
@@ -85,6 +94,13 @@ pub struct Settings {
     /// The node's certificates. With `None`, the ports are plaintext and anyone who can reach the peer port
     /// is treated as a node.
     pub certificates: Option<Certificates>,
+    /// Whether the client ports use TLS with a generated, self-signed certificate if `certificates` is `None`.
+    pub generates_certificate: bool,
+    /// The ports that stay without TLS although the node has a certificate.
+    pub plaintext: PlaintextPorts,
+    /// Whether anyone who can reach a plaintext peer port may join as a node even though clients must
+    /// authenticate, as in Event Store 5. Such a node receives all data.
+    pub admits_any_node: bool,
     /// Enables authentication, with the accounts that a new cluster starts with. With `None`, anyone who can
     /// reach the ports has full access, unless the cluster's existing accounts restrict it.
     pub accounts: Option<InitialAccounts>,
@@ -97,54 +113,6 @@ pub struct Settings {
     /// Notified when an operator requests a shutdown through the API. The program that runs the node must
     /// then shut it down.
     pub stop: Arc<Notify>,
-}
-
-/// The certificates with which a node authenticates itself to clients and to the other nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Certificates {
-    /// The PEM certificate chain, with the node's own certificate first.
-    pub cert_file: PathBuf,
-    /// The private key of the certificate.
-    pub key_file: PathBuf,
-    /// The CAs against which other nodes' certificates are verified: a file, or a directory of files.
-    pub trusted_ca: PathBuf,
-    /// The common name that identifies a certificate as a node's, because the same CA may also sign client
-    /// certificates. `None` uses the common name of this node's certificate.
-    pub node_common_name: Option<String>,
-}
-
-impl Certificates {
-    fn base_tls(&self) -> tls::TlsSettings {
-        tls::TlsSettings {
-            cert_file: Some(self.cert_file.clone()),
-            key_file: Some(self.key_file.clone()),
-            trusted_ca_file: Some(self.trusted_ca.clone()),
-            ..tls::TlsSettings::default()
-        }
-    }
-
-    /// Returns the TLS settings of the client ports. A client certificate is optional and can replace a
-    /// password.
-    fn client_tls(&self) -> tls::TlsSettings {
-        tls::TlsSettings { client_cert_optional: true, ..self.base_tls() }
-    }
-
-    fn peer_tls(&self) -> Result<tls::TlsSettings, TlsError> {
-        let names = match &self.node_common_name {
-            Some(name) => vec![name.clone()],
-            None => quorate_tls::common_names_in("certificate-file", &self.cert_file)?,
-        };
-        if names.is_empty() {
-            let reason = "it has no common name by which nodes can recognize each other; set \
-                 certificate-reserved-node-common-name";
-            return Err(TlsError::Unusable {
-                setting: "certificate-file".to_owned(),
-                path: self.cert_file.clone(),
-                reason: reason.to_owned(),
-            });
-        }
-        Ok(tls::TlsSettings { client_cert_auth: true, allowed_common_names: names, ..self.base_tls() })
-    }
 }
 
 /// The addresses of a node on its external or internal network.
@@ -173,6 +141,10 @@ impl NetworkAddress {
     fn advertised_address(&self, port: u16) -> String {
         address(self.host.as_ref().unwrap_or(&self.ip), port)
     }
+}
+
+fn url(is_plaintext: bool, address: &str) -> String {
+    format!("{}://{address}", if is_plaintext { "http" } else { "https" })
 }
 
 fn address(host: &str, port: u16) -> String {
@@ -211,6 +183,7 @@ impl Settings {
             peer_port: 1112,
             internal_http_port: None,
             tcp_port: None,
+            clients: ClientOptions::default(),
             console: String::new(),
             hosts: Vec::new(),
             traces: None,
@@ -224,6 +197,9 @@ impl Settings {
             event_bytes_max: 16 << 20,
             append_bytes_max: COMMAND_BYTES_MAX,
             certificates: None,
+            generates_certificate: false,
+            plaintext: PlaintextPorts::default(),
+            admits_any_node: false,
             accounts: None,
             anonymous_streams: false,
             scavenge: crate::ScavengeConfig::default(),
@@ -232,14 +208,43 @@ impl Settings {
         }
     }
 
-    fn url(&self, address: &str) -> String {
-        let scheme = if self.certificates.is_some() { "https" } else { "http" };
-        format!("{scheme}://{address}")
+    /// Returns the ports without TLS.
+    fn plaintext_ports(&self) -> PlaintextPorts {
+        match (&self.certificates, self.generates_certificate) {
+            (Some(_), _) => self.plaintext,
+            (None, true) => PlaintextPorts { peers: true, ..self.plaintext },
+            (None, false) => PlaintextPorts { http: true, tcp: true, peers: true },
+        }
     }
 
     /// Returns the URL at which the other nodes reach this one.
     fn peer_url(&self) -> String {
-        self.url(&self.internal.advertised_address(self.internal.port.unwrap_or(self.peer_port)))
+        let port = self.internal.port.unwrap_or(self.peer_port);
+        url(self.plaintext_ports().peers, &self.internal.advertised_address(port))
+    }
+
+    /// Returns the client URLs of the member, from which every node builds its gossip.
+    fn advertised_client_urls(&self) -> Vec<String> {
+        let (clients, plaintext) = (&self.clients, self.plaintext_ports());
+        let host =
+            clients.advertised_host.as_ref().or(self.external.host.as_ref()).unwrap_or(&self.external.ip);
+        let external =
+            address(host, clients.advertised_port.or(self.external.port).unwrap_or(self.http_port));
+        let internal = self.internal_http_port.map(|port| self.internal.advertised_address(port));
+        let tcp_url = |prefix: &str, port: Option<u16>, advertised: Option<u16>| {
+            port.map(|port| format!("{prefix}{}", address(host, advertised.unwrap_or(port))))
+        };
+        let tcp_prefix = if plaintext.tcp { crate::TCP_URL } else { crate::SECURE_TCP_URL };
+        let http_urls = [external].into_iter().chain(internal).map(|address| url(plaintext.http, &address));
+        http_urls
+            .chain(tcp_url(tcp_prefix, self.tcp_port, clients.advertised_tcp_port))
+            .chain(tcp_url(
+                crate::SECURE_TCP_URL,
+                clients.secure_tcp_port,
+                clients.advertised_secure_tcp_port,
+            ))
+            .chain(crate::priority_url(self.priority))
+            .collect()
     }
 
     /// Returns the node's name, which is its advertised HTTP address.
@@ -257,23 +262,21 @@ impl Settings {
             return Err(ConfigError::DefaultPasswords);
         }
         let mut config = ServerConfig::new(self.name());
-        let (mut listen_addresses, mut advertised_addresses) = (
-            vec![self.external.listen_address(self.http_port)],
-            vec![self.external.advertised_address(self.external.port.unwrap_or(self.http_port))],
-        );
-        if let Some(port) = self.internal_http_port {
-            listen_addresses.push(self.internal.listen_address(port));
-            advertised_addresses.push(self.internal.advertised_address(port));
-        }
-        let urls = |addresses: Vec<String>| addresses.into_iter().map(|address| self.url(&address));
-        let tcp_url =
-            self.tcp_port.map(|port| format!("{}{}", crate::TCP_URL, self.external.advertised_address(port)));
+        let plaintext = self.plaintext_ports();
+        config.client_tls.auto_tls = self.generates_certificate;
         if let Some(certificates) = &self.certificates {
             config.client_tls = certificates.client_tls();
-            config.peer_tls = certificates.peer_tls()?;
+            if !plaintext.peers {
+                config.peer_tls = certificates.peer_tls(self.seeds.is_none())?;
+            }
         }
-        config.listen_client_urls = urls(listen_addresses).collect();
-        config.listen_peer_urls = vec![self.url(&self.internal.listen_address(self.peer_port))];
+        let internal = self.internal_http_port.map(|port| self.internal.listen_address(port));
+        let listen_addresses = [self.external.listen_address(self.http_port)].into_iter().chain(internal);
+        config.listen_client_urls = listen_addresses.map(|address| url(plaintext.http, &address)).collect();
+        config.listen_peer_urls = vec![url(plaintext.peers, &self.internal.listen_address(self.peer_port))];
+        config.clients.keepalive_interval = self.clients.grpc_keepalive.interval;
+        config.clients.keepalive_timeout = self.clients.grpc_keepalive.timeout;
+        config.console_on_client_port = self.clients.serves_console;
         config.console = self.console.clone();
         config.admin.mode = quorate_admin::Mode::EventStore;
         config.admin.requires_auth = self.accounts.is_some();
@@ -286,15 +289,17 @@ impl Settings {
         config.member.force_new_cluster = self.force_new_cluster;
         config.member.request_bytes_max =
             self.append_bytes_max.saturating_add(APPEND_OVERHEAD_BYTES).min(COMMAND_BYTES_MAX);
-        config.member.join_policy =
-            if self.certificates.is_some() { JoinPolicy::Authenticated } else { JoinPolicy::Anyone };
-        let advertised = self.external.host.iter().chain(&self.internal.host);
+        config.member.join_policy = if !plaintext.peers || self.admits_any_node {
+            JoinPolicy::Authenticated
+        } else {
+            JoinPolicy::Anyone
+        };
+        let advertised =
+            self.external.host.iter().chain(&self.internal.host).chain(&self.clients.advertised_host);
         config.clients.web.hosts = advertised.chain(&self.hosts).cloned().collect();
         // Ports chosen by the operating system are advertised after they are bound.
         if self.http_port != 0 {
-            let advertised =
-                urls(advertised_addresses).chain(tcp_url).chain(crate::priority_url(self.priority));
-            config.advertise_client_urls = Some(advertised.collect());
+            config.advertise_client_urls = Some(self.advertised_client_urls());
         }
         if self.peer_port != 0 {
             config.advertise_peer_urls = Some(vec![self.peer_url()]);
@@ -323,6 +328,8 @@ impl Settings {
         NodeOptions {
             api: self.api_config(),
             tcp_address: self.tcp_port.map(|port| self.external.listen_address(port)),
+            tcp_without_tls: self.plaintext_ports().tcp,
+            secure_tcp_address: self.clients.secure_tcp_port.map(|port| self.external.listen_address(port)),
             gossip: self.seeds.clone().map(gossip),
             accounts: self.accounts.clone(),
         }
@@ -333,7 +340,8 @@ impl Settings {
             event_bytes_max: self.event_bytes_max,
             append_bytes_max: self.append_bytes_max,
             requires_auth: self.accounts.is_some(),
-            has_tls: self.certificates.is_some(),
+            has_tls: !self.plaintext_ports().http,
+            clients: self.clients.clone(),
             anonymous_streams: self.anonymous_streams,
             scavenge: self.scavenge,
             projections: self.projections.clone(),
@@ -362,6 +370,10 @@ pub struct NodeOptions {
     pub api: crate::Config,
     /// The `IP:PORT` to listen on for the legacy TCP protocol.
     pub tcp_address: Option<String>,
+    /// Whether `tcp_address` is served without TLS even if the HTTP ports use it.
+    pub tcp_without_tls: bool,
+    /// The `IP:PORT` to listen on for the legacy TCP protocol with TLS, even if the HTTP ports have none.
+    pub secure_tcp_address: Option<String>,
     /// How a node without data finds its cluster. With `None`, the server's settings determine that.
     pub gossip: Option<GossipOptions>,
     /// The accounts that a new cluster starts with.
@@ -385,6 +397,7 @@ pub async fn start_node(
     if let Some(gossip) = options.gossip {
         let validated = config.check().map_err(server::StartError::from)?;
         let connector = tls::peer_tls(&validated).map_err(GossipError::from)?.connector;
+        let connector = connector.filter(|_| validated.listen_client.has_tls());
         tokio::spawn(gossip::supply_peer_hints(server.handle_source(), gossip, connector));
     }
     if let Some(accounts) = options.accounts {
@@ -399,6 +412,9 @@ async fn start_member(
     shared: SharedApis,
 ) -> Result<Server, StartError> {
     let validated = config.check().map_err(server::StartError::from)?;
+    if let Some(dir) = &config.member.data_dir {
+        reject_eventstore_data(dir).map_err(server::StartError::from)?;
+    }
     let Some(gossip) =
         options.gossip.as_ref().filter(|_| !config.has_data() && !config.member.force_new_cluster)
     else {
@@ -411,7 +427,8 @@ async fn start_member(
         };
         return options.start_server(config, shared).await;
     };
-    let discovered = gossip::discover_cluster(gossip, &validated).await?;
+    let serves_statistics = options.api.clients.anonymous_statistics || !options.api.requires_auth;
+    let discovered = gossip::discover_cluster(gossip, &validated, serves_statistics).await?;
     let members = match discovered {
         gossip::DiscoveredCluster::New(peers) => {
             tracing::info!(?peers, "discovered the initial nodes of the cluster");
@@ -462,19 +479,47 @@ async fn join_running_cluster(
 
 impl NodeOptions {
     async fn start_server(&self, config: ServerConfig, shared: SharedApis) -> Result<Server, StartError> {
-        let (api_config, tcp) = (self.api.clone(), self.tcp_address.clone());
-        let starting =
-            tokio::task::spawn_blocking(move || start_server_blocking(&config, api_config, tcp, shared));
+        let options = self.clone();
+        let starting = tokio::task::spawn_blocking(move || start_server_blocking(&options, &config, shared));
         Ok(starting.await.map_err(|_| StartError::Thread)??)
+    }
+
+    /// Returns the ports of the legacy TCP protocol. `client_tls` is that of the HTTP ports, if they have any.
+    fn tcp_ports(
+        &self,
+        validated: &ValidatedConfig,
+        client_tls: Option<&Arc<TlsAcceptor>>,
+        protocol: &ProtocolSlot,
+    ) -> Result<Vec<ListenPort>, ConfigError> {
+        let port = |(text, is_plaintext): (String, bool)| {
+            let address = Url::parse(&url(true, &text)).and_then(|url| url.listen_address());
+            let address =
+                address.map_err(|reason| ConfigError::Url { setting: "ext-tcp-port", text, reason })?;
+            let tls = match client_tls {
+                _ if is_plaintext => None,
+                Some(acceptor) => Some(Arc::clone(acceptor)),
+                None => Some(tls::acceptor(validated, &validated.listen_client)?),
+            };
+            Ok(ListenPort {
+                raw_protocol: Some(protocol.clone()),
+                tls,
+                ..ListenPort::plain(address, ApiSet::default())
+            })
+        };
+        let ordinary =
+            self.tcp_address.clone().map(|text| (text, self.tcp_without_tls || client_tls.is_none()));
+        ordinary
+            .into_iter()
+            .chain(self.secure_tcp_address.clone().map(|text| (text, false)))
+            .map(port)
+            .collect()
     }
 }
 
-/// Assembles and starts the server, blocking the calling thread. `tcp` is the listen address for the legacy
-/// TCP protocol.
+/// Assembles and starts the server, blocking the calling thread.
 fn start_server_blocking(
+    options: &NodeOptions,
     config: &ServerConfig,
-    api_config: crate::Config,
-    tcp: Option<String>,
     shared: SharedApis,
 ) -> Result<Server, server::StartError> {
     let validated = config.check()?;
@@ -487,20 +532,13 @@ fn start_server_blocking(
     let api_config = crate::Config {
         bodies: validated.bodies.clone(),
         traces: exporter.as_ref().map(TraceExporter::traces),
-        ..api_config
+        ..options.api.clone()
     };
     let tcp_protocol = ProtocolSlot::default();
-    if let Some(addr) = tcp {
-        let invalid_url = |reason| ConfigError::Url { setting: "ext-tcp-port", text: addr.clone(), reason };
-        let listen_address = Url::parse(&format!("http://{addr}"))
-            .and_then(|url| url.listen_address())
-            .map_err(invalid_url)?;
-        let port = ListenPort::plain(listen_address, ApiSet::default());
-        listen.ports.push(ListenPort {
-            raw_protocol: Some(tcp_protocol.clone()),
-            tls: client_tls.clone(),
-            ..port
-        });
+    listen.ports[0].hidden_paths.clone_from(&options.api.clients.hidden_pages);
+    listen.ports.extend(options.tcp_ports(&validated, client_tls.as_ref(), &tcp_protocol)?);
+    if let Some(dir) = config.member.data_dir.as_ref().filter(|_| options.api.clients.unix_socket) {
+        listen.ports.push(ListenPort::plain(ListenAddress::Unix(dir.join(UNIX_SOCKET)), apis.clone()));
     }
     let api_binder = Box::new(NodeApiBinder {
         validated: validated.clone(),
@@ -599,14 +637,14 @@ mod tests {
         let certificates = |name: &str| {
             let (cert_file, key_file) = ca.sign(dir.path(), name);
             let node_common_name = Some("node".to_owned());
-            Certificates { cert_file, key_file, trusted_ca: ca.file.clone(), node_common_name }
+            Certificates { node_common_name, ..Certificates::new(cert_file, key_file, ca.file.clone()) }
         };
         let peer_port = quorate_interop::free_port();
         let certified = Some(certificates("node"));
         let settings = Settings { peer_port, http_port: 0, certificates: certified, ..Settings::in_memory() };
         let node = start(&settings, NO_SHARED_APIS).await.expect("the node starts");
         let rejection = async |name: &str| {
-            let settings = certificates(name).peer_tls().expect("the certificate files are readable");
+            let settings = certificates(name).peer_tls(false).expect("the certificate files are readable");
             let identity = settings.identity(PortKind::Peer, None, &[]).expect("the certificate is valid");
             let connector = TlsConnector::new(PortKind::Peer, &settings, identity.as_ref(), &[])
                 .expect("the CA is valid");

@@ -14,7 +14,10 @@ pub(super) enum OptionSupport {
     /// The option is accepted, and a warning with this reason says that it has no effect.
     Ignored(&'static str),
     /// The node does not start if the option is set. The string says what to do instead.
+    /// Switching it off is accepted.
     Rejected(&'static str),
+    /// Only the option's default is accepted, because it describes what Quorate does. The string says why.
+    DefaultOnly(&'static str),
 }
 
 /// The definition of one option.
@@ -50,15 +53,34 @@ const fn rejected(names: &'static [&'static str], reason: &'static str) -> Optio
     }
 }
 
-const PEM_ONLY: &str = "the certificate and key must be PEM files without a password; use --certificate-file and \
-     --certificate-private-key-file";
+const fn only(names: &'static [&'static str], default: &'static str, reason: &'static str) -> OptionSpec {
+    OptionSpec {
+        names,
+        kind: ValueKind::Text,
+        default,
+        support: OptionSupport::DefaultOnly(reason),
+        help: "",
+    }
+}
+
+const NO_CERTIFICATE_STORE: &str = "there is no certificate store; export the certificate, and use \
+     --certificate-file and --trusted-root-certificates-path";
+const NO_ENCRYPTION: &str = "Quorate does not encrypt data at rest; put --db on an encrypted volume, and \
+     remove this option";
+const NO_ARCHIVE: &str = "Quorate does not archive chunks; use 'quorate backup', and remove this option";
+const BUILT_IN_USERS: &str = "only the cluster's built-in users and stream ACLs are supported";
 const AUTO_SIZED: &str = "memory and threads are sized automatically";
 const USES_RAFT: &str = "elections and replication use Raft, which has its own timing";
 const NO_SCAVENGING: &str = "no scavenging is needed";
 
 pub(super) static OPTIONS: &[OptionSpec] = &[
     supported(&["Config"], ValueKind::Text, "", "YAML file with additional options"),
-    supported(&["Db"], ValueKind::Text, "data", "Data directory"),
+    supported(
+        &["Db"],
+        ValueKind::Text,
+        "data",
+        "Data directory. Under the name of the original server, the default is its directory in /var/lib",
+    ),
     supported(
         &["MemDb"],
         ValueKind::Bool,
@@ -98,10 +120,10 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "Port on the internal network that serves the same API as the client port",
     ),
     supported(
-        &["ExtTcpPort", "NodeTcpPort"],
+        &["ExtTcpPort", "NodeTcpPort", "TcpPlugin:NodeTcpPort"],
         ValueKind::Number,
         "",
-        "Port for legacy clients that use the TCP protocol",
+        "Port for legacy clients that use the TCP protocol. Setting it enables the protocol",
     ),
     supported(
         &["ExtHttpPort", "HttpPort", "NodePort"],
@@ -116,10 +138,10 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "Host advertised to the other nodes, if it differs from the listen address",
     ),
     supported(
-        &["ExtHostAdvertiseAs", "ExtIpAdvertiseAs", "NodeHostAdvertiseAs", "AdvertiseHostToClientAs"],
+        &["ExtHostAdvertiseAs", "ExtIpAdvertiseAs", "NodeHostAdvertiseAs"],
         ValueKind::Text,
         "",
-        "Host advertised to clients, if it differs from the listen address",
+        "Host of the HTTP port, if it differs from the listen address",
     ),
     supported(
         &["IntTcpPortAdvertiseAs", "ReplicationTcpPortAdvertiseAs"],
@@ -128,16 +150,10 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "Port advertised to the other nodes, if it differs from the listen port",
     ),
     supported(
-        &[
-            "ExtHttpPortAdvertiseAs",
-            "HttpPortAdvertiseAs",
-            "NodePortAdvertiseAs",
-            "AdvertiseHttpPortToClientAs",
-            "AdvertiseNodePortToClientAs",
-        ],
+        &["ExtHttpPortAdvertiseAs", "HttpPortAdvertiseAs", "NodePortAdvertiseAs"],
         ValueKind::Number,
         "",
-        "Port advertised to clients, if it differs from the listen port",
+        "Advertised HTTP port, if it differs from the listen port",
     ),
     supported(
         &["ClusterSize"],
@@ -212,33 +228,28 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         &["CertificateFile"],
         ValueKind::Text,
         "",
-        "PEM file with the node's certificate. Enables TLS on all ports and certificate authentication \
-         between nodes",
+        "PEM or PKCS #12 file with the node's certificate. Enables TLS on all ports and certificate \
+         authentication between nodes",
     ),
     supported(
         &["CertificatePrivateKeyFile"],
         ValueKind::Text,
         "",
-        "PEM file with the certificate's private key",
+        "PEM file with the private key, unless it is in the certificate's file",
     ),
     supported(
         &["TrustedRootCertificatesPath"],
         ValueKind::Text,
         "",
-        "Directory with the CA certificates that sign the nodes' certificates",
+        "Directory with the CA certificates that sign the nodes' certificates. Defaults to the system's",
     ),
     supported(
         &["CertificateReservedNodeCommonName"],
         ValueKind::Text,
         "",
-        "Common name of the nodes' certificates. Defaults to that of this node's certificate",
+        "Common name of the nodes' certificates, or *.DOMAIN. Defaults to that of this node's certificate",
     ),
-    supported(
-        &["Insecure"],
-        ValueKind::Bool,
-        "false",
-        "Run without TLS and authentication, and suppress the warning about it",
-    ),
+    supported(&["Insecure"], ValueKind::Bool, "false", "Run without TLS and authentication"),
     supported(
         &["DisableTls"],
         ValueKind::Bool,
@@ -290,38 +301,230 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "Minutes for which a transient projection is retained after it finishes",
     ),
     supported(&["AllowUnknownOptions"], ValueKind::Bool, "false", "Start even if some options are unknown"),
-    supported(&["WhatIf"], ValueKind::Bool, "false", "Print the effective settings and exit"),
-    ignored(
-        &["EnableExternalTcp", "DisableExternalTcpTls", "DisableInternalTcpTls", "SslValidateServer"],
+    supported(
+        &["HealthCheck"],
         ValueKind::Bool,
-        "--ext-tcp-port serves the legacy protocol, with TLS if certificates are configured",
+        "false",
+        "Exit with 0 if the node on this host is live, instead of starting one",
+    ),
+    supported(&["WhatIf"], ValueKind::Bool, "false", "Print the effective settings and exit"),
+    supported(&["AdvertiseHostToClientAs"], ValueKind::Text, "", "Host advertised to clients only"),
+    supported(
+        &["AdvertiseNodePortToClientAs", "AdvertiseHttpPortToClientAs"],
+        ValueKind::Number,
+        "",
+        "HTTP port advertised to clients only",
+    ),
+    supported(
+        &["EnableExternalTcp", "TcpPlugin:EnableExternalTcp"],
+        ValueKind::Bool,
+        "false",
+        "Serve the legacy TCP protocol, by default on port 1113",
+    ),
+    supported(
+        &["ExtTcpPortAdvertiseAs", "NodeTcpPortAdvertiseAs", "TcpPlugin:NodeTcpPortAdvertiseAs"],
+        ValueKind::Number,
+        "",
+        "Advertised TCP port, if it differs from the listen port",
+    ),
+    supported(
+        &["AdvertiseTcpPortToClientAs"],
+        ValueKind::Number,
+        "",
+        "Takes precedence over --ext-tcp-port-advertise-as",
+    ),
+    supported(
+        &["DisableExternalTcpTls"],
+        ValueKind::Bool,
+        "false",
+        "Serve the legacy TCP protocol without TLS, even with certificates",
+    ),
+    supported(
+        &["ExtTcpHeartbeatInterval", "NodeHeartbeatInterval", "TcpPlugin:NodeHeartbeatInterval"],
+        ValueKind::Number,
+        "5000",
+        "Milliseconds between heartbeats to a TCP client",
+    ),
+    supported(
+        &["ExtTcpHeartbeatTimeout", "NodeHeartbeatTimeout", "TcpPlugin:NodeHeartbeatTimeout"],
+        ValueKind::Number,
+        "25000",
+        "Milliseconds after which a TCP client that does not respond to a heartbeat is disconnected",
+    ),
+    supported(
+        &["KeepAliveInterval"],
+        ValueKind::Number,
+        "10000",
+        "Milliseconds between pings to a silent gRPC client. 0 or -1 disables them",
+    ),
+    supported(
+        &["KeepAliveTimeout"],
+        ValueKind::Number,
+        "10000",
+        "Milliseconds after which a gRPC client that does not respond to a ping is disconnected",
+    ),
+    supported(
+        &["EnableUnixSocket"],
+        ValueKind::Bool,
+        "false",
+        "Also serve clients on the socket kurrent.sock in --db. They must authenticate",
+    ),
+    supported(
+        &["Dev"],
+        ValueKind::Bool,
+        "false",
+        "Run a single node with TLS and a generated, self-signed certificate",
+    ),
+    supported(&["CertificatePassword"], ValueKind::Text, "", "Password of a PKCS #12 certificate file"),
+    supported(
+        &["CertificatePrivateKeyPassword"],
+        ValueKind::Text,
+        "",
+        "Password of an encrypted private key file",
+    ),
+    supported(
+        &["DisableClientAuthEkuValidation"],
+        ValueKind::Bool,
+        "false",
+        "Accept node certificates that are valid only for servers, as those of public CAs are",
+    ),
+    supported(
+        &["UserCertificates:Enabled"],
+        ValueKind::Bool,
+        "false",
+        "Let users authenticate with a certificate from the nodes' CA",
+    ),
+    supported(
+        &["ClusterSecret"],
+        ValueKind::Text,
+        "",
+        "Accepted for a single node. A cluster needs certificates instead",
+    ),
+    supported(
+        &["AllowAnonymousEndpointAccess"],
+        ValueKind::Bool,
+        "false",
+        "Let unauthenticated clients read /stats, /metrics and gossip",
+    ),
+    supported(
+        &["OverrideAnonymousEndpointAccessForGossip"],
+        ValueKind::Bool,
+        "true",
+        "Let unauthenticated clients read gossip",
+    ),
+    supported(
+        &["DisableAdminUi"],
+        ValueKind::Bool,
+        "false",
+        "Do not serve the console and /admin on the HTTP port",
+    ),
+    supported(&["DisableStatsOnHttp"], ValueKind::Bool, "false", "Do not serve /stats on the HTTP port"),
+    supported(&["DisableGossipOnHttp"], ValueKind::Bool, "false", "Do not serve /gossip on the HTTP port"),
+    supported(&["EnableAtomPubOverHttp"], ValueKind::Bool, "true", "Serve /streams on the HTTP port"),
+    supported(&["LogConsoleFormat"], ValueKind::Text, "Plain", "Plain or Json"),
+    supported(
+        &["LogFileSize"],
+        ValueKind::Number,
+        "1073741824",
+        "Size in bytes at which the log file is rotated",
+    ),
+    supported(&["LogFileRetentionCount"], ValueKind::Number, "31", "Number of rotated log files to retain"),
+    supported(&["LogHttpRequests"], ValueKind::Bool, "false", "Log every HTTP and gRPC request"),
+    supported(
+        &["LogFailedAuthenticationAttempts"],
+        ValueKind::Bool,
+        "false",
+        "Log failed authentication attempts",
+    ),
+    supported(
+        &["AdminOnExt"],
+        ValueKind::Bool,
+        "true",
+        "Version 5: serve the console and /admin on the external HTTP port",
+    ),
+    supported(&["StatsOnExt"], ValueKind::Bool, "true", "Version 5: serve /stats on the external HTTP port"),
+    supported(
+        &["GossipOnExt"],
+        ValueKind::Bool,
+        "true",
+        "Version 5: serve /gossip on the external HTTP port",
+    ),
+    supported(
+        &["ExtSecureTcpPort"],
+        ValueKind::Number,
+        "",
+        "Version 5: port for TCP clients with TLS. The HTTP ports then have no TLS",
+    ),
+    supported(
+        &["ExtSecureTcpPortAdvertiseAs"],
+        ValueKind::Number,
+        "",
+        "Version 5: advertised secure TCP port",
+    ),
+    supported(
+        &["DisableInsecureTcp"],
+        ValueKind::Bool,
+        "false",
+        "Version 5: serve TCP clients only on --ext-secure-tcp-port",
+    ),
+    supported(
+        &["UseInternalSsl"],
+        ValueKind::Bool,
+        "false",
+        "Version 5: use TLS between nodes, on --int-secure-tcp-port",
+    ),
+    supported(
+        &["IntSecureTcpPort"],
+        ValueKind::Number,
+        "",
+        "Version 5: port for the other nodes with --use-internal-ssl",
+    ),
+    supported(
+        &["IntSecureTcpPortAdvertiseAs"],
+        ValueKind::Number,
+        "",
+        "Version 5: advertised secure port for the other nodes",
+    ),
+    supported(
+        &["SslValidateServer"],
+        ValueKind::Bool,
+        "true",
+        "Version 5: if false, trust the certificates in --certificate-file instead of the system's CAs",
     ),
     ignored(
-        &[
-            "ExtTcpPortAdvertiseAs",
-            "IntHttpPortAdvertiseAs",
-            "AdvertiseTcpPortToClientAs",
-            "NodeHeartbeatTimeout",
-            "NodeHeartbeatInterval",
-            "KeepAliveInterval",
-            "KeepAliveTimeout",
-            "ExtTcpHeartbeatTimeout",
-            "ExtTcpHeartbeatInterval",
-        ],
-        ValueKind::Number,
-        "the listen port is advertised unchanged, and heartbeat timing is not configurable",
+        &["SslTargetHost"],
+        ValueKind::Text,
+        "nodes recognize each other by the common name of their certificates",
     ),
+    ignored(
+        &["DisableInternalTcpTls"],
+        ValueKind::Bool,
+        "nodes with certificates always use TLS between them",
+    ),
+    ignored(
+        &["IntHttpPortAdvertiseAs"],
+        ValueKind::Number,
+        "nodes use that port only to find each other, at the addresses of their gossip seeds",
+    ),
+    ignored(
+        &["TcpReadTimeoutMs", "TcpPlugin:TcpReadTimeoutMs"],
+        ValueKind::Number,
+        "reads do not wait in a queue",
+    ),
+    ignored(
+        &["MaxProjectionStateSize", "MaxPartitionStateCacheSize", "ProjectionRuntime"],
+        ValueKind::Text,
+        "the state of a projection is limited by its engine's memory and by --max-append-event-size",
+    ),
+    ignored(
+        &["AuthenticationConfig", "AuthorizationConfig"],
+        ValueKind::Text,
+        "the built-in authentication has no configuration file",
+    ),
+    ignored(&["Licensing:LicenseKey"], ValueKind::Text, "Quorate needs no licence key"),
     ignored(&["StartStandardProjections"], ValueKind::Bool, "the standard projections are always available"),
     ignored(
-        &[
-            "EnableAtomPubOverHttp",
-            "DisableHttpCaching",
-            "GossipOnSingleNode",
-            "GossipOnExt",
-            "AdminOnExt",
-            "StatsOnExt",
-            "OverrideAnonymousEndpointAccessForGossip",
-        ],
+        &["DisableHttpCaching", "GossipOnSingleNode"],
         ValueKind::Bool,
         "this behavior is not configurable",
     ),
@@ -353,16 +556,9 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "Quorate uses its own storage format",
     ),
     ignored(
-        &[
-            "LogConfig",
-            "LogConsoleFormat",
-            "LogFileSize",
-            "LogFileInterval",
-            "LogFileRetentionCount",
-            "Defines",
-        ],
+        &["LogConfig", "LogFileInterval", "Defines"],
         ValueKind::Text,
-        "logging is configured with --log and --log-level",
+        "logging is configured with --log, --log-level and --log-file-size",
     ),
     ignored(
         &["UnsafeAllowSurplusNodes"],
@@ -370,9 +566,9 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "an additional node joins as a voter, or as a replica with --read-only-replica",
     ),
     ignored(
-        &["AllowAnonymousEndpointAccess", "DisableFirstLevelHttpAuthorization"],
+        &["DisableFirstLevelHttpAuthorization"],
         ValueKind::Bool,
-        "gossip, /info, /ping and /health/live are public; all other endpoints require authentication",
+        "every request is authorized; see --allow-anonymous-stream-access",
     ),
     ignored(
         &["PrepareAckCount", "CommitAckCount", "PrepareCount", "CommitCount"],
@@ -433,13 +629,9 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
             "StructuredLog",
             "FaultOutOfOrderProjections",
             "TelemetryOptout",
-            "DisableAdminUi",
             "SkipIndexVerify",
             "OptimizeIndexMerge",
             "UseIndexBloomFilters",
-            "LogHttpRequests",
-            "LogFailedAuthenticationAttempts",
-            "UnsafeIgnoreHardDelete",
             "WriteStatsToDb",
         ],
         ValueKind::Bool,
@@ -447,15 +639,19 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
     ),
     ignored(&["DisableScavengeMerging", "AlwaysKeepScavenged"], ValueKind::Bool, NO_SCAVENGING),
     ignored(
-        &["ScavengeHistoryMaxAge", "ScavengeBackendPageSize", "ScavengeBackendCacheSize"],
+        &[
+            "ScavengeHistoryMaxAge",
+            "ScavengeBackendPageSize",
+            "ScavengeBackendCacheSize",
+            "ScavengeHashUsersCacheCapacity",
+        ],
         ValueKind::Number,
         NO_SCAVENGING,
     ),
+    ignored(&["UnsafeIgnoreHardDelete"], ValueKind::Bool, "a tombstoned stream can never be created again"),
     ignored(&["Index"], ValueKind::Text, "the index is stored in the data directory"),
     rejected(
         &[
-            "CertificatePassword",
-            "CertificatePrivateKeyPassword",
             "CertificateStoreLocation",
             "CertificateStoreName",
             "CertificateSubjectName",
@@ -465,33 +661,49 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
             "TrustedRootCertificateSubjectName",
             "TrustedRootCertificateThumbprint",
         ],
-        PEM_ONLY,
-    ),
-    rejected(
-        &[
-            "IntSecureTcpPort",
-            "ExtSecureTcpPort",
-            "SslTargetHost",
-            "IntSecureTcpPortAdvertiseAs",
-            "ExtSecureTcpPortAdvertiseAs",
-            "UseInternalSsl",
-            "DisableInsecureTcp",
-        ],
-        "all ports use TLS if certificates are configured, including --int-tcp-port and --ext-tcp-port",
+        NO_CERTIFICATE_STORE,
     ),
     rejected(
         &["DiscardData"],
         "start the node with an empty --db; it joins as a new node and fetches its data from the others",
     ),
-    rejected(&["Dev"], "'quorate dev' starts a development cluster; a single node needs only --mem-db"),
     rejected(
-        &[
-            "AuthenticationType",
-            "AuthenticationConfig",
-            "AuthorizationType",
-            "AuthorizationConfig",
-            "EnableTrustedAuth",
-        ],
-        "only the cluster's built-in users are supported; they authenticate with a password or a certificate",
+        &["RemoveDevCerts"],
+        "nothing is installed; the generated certificate is in fixtures/client in --db",
     ),
+    rejected(
+        &["EnableTrustedAuth"],
+        "the header ES-TrustedAuth is not supported; the proxy must pass on the credentials",
+    ),
+    rejected(&["Archiver", "Archive:Enabled"], NO_ARCHIVE),
+    rejected(&["EncryptionAtRest:Enabled", "EncryptionAtRest:Encryption:AesGcm:Enabled"], NO_ENCRYPTION),
+    only(&["Transform"], "identity", NO_ENCRYPTION),
+    only(&["AuthenticationType"], "internal", BUILT_IN_USERS),
+    only(&["AuthorizationType"], "internal", BUILT_IN_USERS),
+    only(&["Authorization:DefaultPolicyType"], "acl", BUILT_IN_USERS),
 ];
+
+/// Returns whether only version 5 and earlier know this name of an option.
+pub(super) fn is_version_5_name(normalized: &str) -> bool {
+    const PARTS: [&str; 7] = ["exthttp", "inthttp", "prefixes", "onext", "securetcp", "ssl", "ipadvertiseas"];
+    PARTS.iter().any(|part| normalized.contains(part))
+}
+
+/// Returns whether an option with this name shows that a configuration is meant for version 20 or later.
+pub(super) fn is_version_20_name(normalized: &str) -> bool {
+    const STARTS: [&str; 12] = [
+        "advertise",
+        "allowanonymous",
+        "default",
+        "enableatompub",
+        "enableexternaltcp",
+        "exthost",
+        "httpport",
+        "insecure",
+        "inthost",
+        "node",
+        "replication",
+        "trustedroot",
+    ];
+    normalized != "nodepriority" && STARTS.iter().any(|start| normalized.starts_with(start))
+}

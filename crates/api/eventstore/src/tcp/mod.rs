@@ -13,7 +13,6 @@ mod subscriptions;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
@@ -42,9 +41,6 @@ use subscriptions::TcpSubscription;
 const IN_FLIGHT_REQUESTS_MAX: usize = 1000;
 /// The maximum number of responses queued for a slow client.
 const QUEUED_RESPONSES_MAX: usize = 256;
-/// The interval between heartbeat requests. A client is disconnected after `SILENCE_MAX` without traffic.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
-const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The allowance for the bytes of a package other than its events.
 const PACKAGE_OVERHEAD_BYTES: usize = 64 << 10;
 const TRANSACTIONS_MAX: usize = 100;
@@ -206,20 +202,23 @@ impl TcpSession {
             let (mut buffer, mut jobs) = (BytesMut::new(), FuturesUnordered::new());
             // The total size of the packages that are being handled.
             let mut in_flight_bytes = 0;
-            let (mut heartbeat, mut last_received) =
-                (tokio::time::interval(HEARTBEAT_INTERVAL), tokio::time::Instant::now());
+            let keepalive = self.shared.config.clients.tcp_keepalive;
+            let mut heartbeat = tokio::time::interval(keepalive.interval);
+            // When the oldest heartbeat request was sent, if nothing has been received since.
+            let mut unanswered_since: Option<tokio::time::Instant> = None;
             loop {
                 for package in decode_packages(&mut buffer, bytes_max, IN_FLIGHT_REQUESTS_MAX - jobs.len())? {
                     let bytes = package.body.len();
                     in_flight_bytes += bytes;
                     jobs.push(self.handle_package(package).map(move |()| bytes));
                 }
+                let is_reading = jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max;
                 tokio::select! {
-                    read = reader.read_buf(&mut buffer), if jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max => {
+                    read = reader.read_buf(&mut buffer), if is_reading => {
                         if read? == 0 {
                             return Ok(());
                         }
-                        last_received = tokio::time::Instant::now();
+                        unanswered_since = None;
                         reservation.grow_to(in_flight_bytes + buffer.len()).await?;
                     }
                     Some(bytes) = jobs.next(), if !jobs.is_empty() => {
@@ -227,7 +226,11 @@ impl TcpSession {
                         reservation.shrink_to(in_flight_bytes + buffer.len());
                     }
                     _ = heartbeat.tick() => {
-                        if last_received.elapsed() > SILENCE_MAX {
+                        // While this node does not read, only a client that does not read either is at fault.
+                        if !is_reading && self.outgoing.capacity() > 0 {
+                            unanswered_since = None;
+                        }
+                        if unanswered_since.get_or_insert_with(tokio::time::Instant::now).elapsed() > keepalive.timeout {
                             return Err("the client missed its heartbeat timeout".into());
                         }
                         // Skip the heartbeat if the response queue is full.

@@ -48,7 +48,7 @@ pub(super) struct ConnectionHandler {
 
 impl ConnectionHandler {
     /// Serves a connection until either side closes it or the server shuts down.
-    pub(super) async fn run<S>(self, mut stream: S, peer: RemoteAddress)
+    pub(super) async fn run<S>(mut self, mut stream: S, peer: RemoteAddress)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -56,6 +56,13 @@ impl ConnectionHandler {
             return self.serve_raw(stream, peer, &slot).await;
         }
         let Some((protocol, bytes)) = self.detect_protocol(&mut stream, peer).await else { return };
+        if let Some(port) = &mut self.port
+            && port.accepts_plaintext
+            && protocol != DetectedProtocol::Tls
+        {
+            // The rules for plaintext ports, such as the check of host names, apply to this connection.
+            Arc::make_mut(port).tls = None;
+        }
         let Some(tls) = self.port.as_ref().and_then(|port| port.tls.clone()) else {
             if protocol == DetectedProtocol::Tls {
                 self.log_closed(peer, "uses TLS on a plaintext port (http://)");
@@ -280,7 +287,9 @@ impl RequestRouter {
         let Some(handler) = self.apis.handler_for(request.uri().path()) else { return ready(not_found()) };
         let (port, is_grpc) = (self.port.as_deref(), web::is_grpc(request.headers()));
         let filter = port.and_then(|port| port.request_filter).filter(|_| !handler.ignores_request_filter());
-        if filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc)) {
+        if filter.is_some_and(|filter| is_grpc != (filter == RequestFilter::Grpc))
+            || port.is_some_and(|port| port.hides(request.uri().path()))
+        {
             return ready(not_found());
         }
         // A web page can label its request as gRPC, but no browser uses HTTP/2 without TLS, and with TLS this

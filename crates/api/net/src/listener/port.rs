@@ -28,7 +28,11 @@ pub enum RequestFilter {
 pub struct ListenPort {
     pub address: ListenAddress,
     pub tls: Option<Arc<TlsAcceptor>>,
+    /// Whether a port with TLS also serves clients that connect without it.
+    pub accepts_plaintext: bool,
     pub apis: ApiSet,
+    /// Paths that get 404 on this port. An entry that ends with a slash also hides everything below it.
+    pub hidden_paths: Vec<String>,
     /// Restricts the port to one kind of request; the others get 404. `None` accepts all.
     pub request_filter: Option<RequestFilter>,
     /// etcd's CORS and host options, for non-gRPC requests to any of the port's APIs. The checks against web
@@ -53,7 +57,9 @@ impl ListenPort {
         Self {
             address,
             tls: None,
+            accepts_plaintext: false,
             apis,
+            hidden_paths: Vec::new(),
             request_filter: None,
             web: None,
             required_hosts: None,
@@ -61,6 +67,14 @@ impl ListenPort {
             reserved_connections: 0,
             is_monitoring: false,
         }
+    }
+
+    /// Returns whether `path` matches one of [`Self::hidden_paths`].
+    pub(super) fn hides(&self, path: &str) -> bool {
+        self.hidden_paths.iter().any(|hidden| {
+            path.trim_end_matches('/') == hidden.trim_end_matches('/')
+                || (hidden.ends_with('/') && path.starts_with(hidden.as_str()))
+        })
     }
 }
 

@@ -21,8 +21,8 @@ use crate::pem;
 use crate::reload::Reloadable;
 use crate::verifiers::{AllowedNames, ClientVerifier};
 use crate::{
-    AddressError, HandshakeError, MaybeTlsStream, PortKind, TlsError, TlsIdentity, TlsSettings, ciphers,
-    provider,
+    AddressError, FilePassword, HandshakeError, MaybeTlsStream, PortKind, TlsError, TlsIdentity, TlsSettings,
+    ciphers, provider,
 };
 
 /// The limits, in reads and in time, on draining a connection after a failed handshake.
@@ -125,8 +125,8 @@ pub fn common_names_of<S>(stream: &TlsStream<S>) -> Vec<String> {
 }
 
 /// Returns the common names of the first certificate in `file`.
-pub fn common_names_in(setting: &str, file: &Path) -> Result<Vec<String>, TlsError> {
-    Ok(pem::read_certificates(setting, file)?.first().map(pem::common_names).unwrap_or_default())
+pub fn common_names_in(setting: &str, file: &Path, password: &FilePassword) -> Result<Vec<String>, TlsError> {
+    Ok(pem::read_certificates(setting, file, password)?.first().map(pem::common_names).unwrap_or_default())
 }
 
 /// Closes a connection whose handshake failed, and drains a limited amount of remaining input. Closing with
@@ -182,7 +182,8 @@ pub(crate) fn client_verifier(
     let Some(path) = &settings.trusted_ca_file else {
         return Err(TlsError::MissingCa { required_by: port.client_cert_auth_setting(), missing: setting });
     };
-    let roots = Arc::new(pem::read_root_store(&setting, path)?);
+    let roots = Arc::new(pem::read_root_store(&setting, path, &settings.password)?);
+    let server_roots = settings.accepts_server_usage.then(|| Arc::clone(&roots));
     let exact = load_exact_trust(port, settings, path)?;
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider());
     if settings.crl_file.is_some() {
@@ -193,7 +194,7 @@ pub(crate) fn client_verifier(
         builder = builder.allow_unauthenticated();
     }
     let inner = builder.build().map_err(|error| verifier_error(port, settings, path, &error))?;
-    Ok(Arc::new(ClientVerifier { inner, exact, allowed: allowed_names(port, settings)? }))
+    Ok(Arc::new(ClientVerifier { inner, server_roots, exact, allowed: allowed_names(port, settings)? }))
 }
 
 /// Loads the certificates that are trusted by exact match, and the revocation lists.
@@ -204,7 +205,7 @@ pub(crate) fn load_exact_trust(
 ) -> Result<ExactTrust, TlsError> {
     let revoked =
         settings.crl_file.as_ref().map(|crl| pem::read_crls(port.crl_setting(), crl)).transpose()?;
-    let trusted = pem::read_trusted(&port.setting("trusted-ca-file"), ca)?;
+    let trusted = pem::read_trusted(&port.setting("trusted-ca-file"), ca, &settings.password)?;
     Ok(ExactTrust { trusted, revoked: revoked.unwrap_or_default() })
 }
 
@@ -232,6 +233,8 @@ pub(crate) fn allowed_names(port: PortKind, settings: &TlsSettings) -> Result<Al
     });
     Ok(AllowedNames {
         common_names: settings.allowed_common_names.clone(),
+        identifies_by_common_name: settings.identifies_by_common_name
+            && !settings.allowed_common_names.is_empty(),
         hostnames: hostnames.collect::<Result<_, _>>()?,
     })
 }

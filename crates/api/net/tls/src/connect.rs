@@ -145,7 +145,7 @@ fn server_verifier(port: PortKind, settings: &TlsSettings) -> Result<Arc<dyn Ser
             missing: setting,
         });
     };
-    let roots = Arc::new(pem::read_root_store(&setting, path)?);
+    let roots = Arc::new(pem::read_root_store(&setting, path, &settings.password)?);
     // The CA certificates that a server may present as its own certificate, and the revocation lists.
     let exact = load_exact_trust(port, settings, path)?;
     let mut builder = WebPkiServerVerifier::builder_with_provider(roots, provider());

@@ -17,6 +17,7 @@ mod accept;
 mod address;
 mod ciphers;
 mod connect;
+mod encrypted;
 mod error;
 mod exact_trust;
 mod explain;
@@ -33,7 +34,9 @@ use rustls::crypto::CryptoProvider;
 
 pub use accept::{TlsAcceptor, common_names_in, common_names_of};
 pub use address::AddressError;
+pub use ciphers::unavailable_cipher_suites;
 pub use connect::{TlsConnector, insecure_verifier, verifier_accepting_trusted_ca_certs};
+pub use encrypted::FilePassword;
 pub use error::{HandshakeError, TlsError};
 pub use pem::{chain_expiry, file_expiry, system_certificates};
 pub use reload::RELOAD_CHECK_INTERVAL;

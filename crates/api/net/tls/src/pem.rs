@@ -1,4 +1,4 @@
-//! Loading of certificates, keys and CAs from PEM files.
+//! Loading of certificates, keys and CAs from files.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,10 +8,13 @@ use rustls::{Error, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+use crate::encrypted::{self, FilePassword};
 use crate::self_signed::SelfSignedCertificate;
 use crate::{TlsError, provider};
 
 const PEM_START: &[u8] = b"-----BEGIN ";
+/// The files in a directory of CAs that must be readable.
+const CERTIFICATE_EXTENSIONS: [&str; 4] = ["pem", "crt", "cer", "der"];
 /// The size limit for certificate and key files.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
@@ -36,35 +39,56 @@ fn read(setting: &str, path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(to_error)
 }
 
-/// Reads the certificates in a file, in file order.
+/// Reads the certificates in a PEM, DER or PKCS #12 file, in the order of their chain.
 pub(crate) fn read_certificates(
     setting: &str,
     path: &Path,
+    password: &FilePassword,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let bytes = read(setting, path)?;
-    let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
-    let chain = chain.map_err(|error| unusable(setting, path, error))?;
+    let chain = if !is_der(&bytes) {
+        let chain = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>();
+        chain.map_err(|error| unusable(setting, path, error))?
+    } else if x509_parser::parse_x509_certificate(&bytes).is_ok() {
+        vec![CertificateDer::from(bytes)]
+    } else {
+        let archive = encrypted::open_archive(&bytes, password);
+        archive.map_err(|reason| unusable(setting, path, reason))?.certificates
+    };
     if chain.is_empty() {
         return Err(TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() });
     }
     Ok(chain)
 }
 
+/// Returns whether a file is binary ASN.1 rather than text. The second byte starts a multi-byte length.
+fn is_der(bytes: &[u8]) -> bool {
+    matches!(bytes, [encrypted::DER_SEQUENCE, 0x80..=0x84, ..])
+}
+
 /// Reads the CA certificates in a file, or in all files of a directory.
-pub(crate) fn read_trusted(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(crate) fn read_trusted(
+    setting: &str,
+    path: &Path,
+    password: &FilePassword,
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     if !path.is_dir() {
-        return read_certificates(setting, path);
+        return read_certificates(setting, path, password);
     }
     let to_error = |error| unreadable(setting, path, error);
     let mut all_certificates = Vec::new();
     for entry in std::fs::read_dir(path).map_err(to_error)? {
         let file = entry.map_err(to_error)?.path();
-        // The directory may also contain other files, such as notes or revocation lists.
-        match read_certificates(setting, &file) {
+        let extension = file.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
+        let is_named_as_certificate = file.is_file() && CERTIFICATE_EXTENSIONS.contains(&extension);
+        // The directory may also contain other files, such as notes, revocation lists or a private key that
+        // only its owner can read. A PKCS #12 archive there holds somebody's identity, not a trusted CA.
+        match read_certificates(setting, &file, password) {
+            Ok(_) if matches!(extension, "p12" | "pfx") => {}
             Ok(in_file) => all_certificates.extend(in_file),
             Err(TlsError::NoCertificate { .. }) => {}
-            Err(_) if file.is_dir() => {}
-            Err(error) => return Err(error),
+            Err(error) if is_named_as_certificate => return Err(error),
+            Err(_) => {}
         }
     }
     if all_certificates.is_empty() {
@@ -91,9 +115,13 @@ pub fn system_certificates() -> Result<Vec<CertificateDer<'static>>, TlsError> {
 }
 
 /// Reads the CA certificates in a file or directory into a rustls root store.
-pub(crate) fn read_root_store(setting: &str, path: &Path) -> Result<RootCertStore, TlsError> {
+pub(crate) fn read_root_store(
+    setting: &str,
+    path: &Path,
+    password: &FilePassword,
+) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    for certificate in read_trusted(setting, path)? {
+    for certificate in read_trusted(setting, path, password)? {
         roots
             .add(certificate)
             .map_err(|error| unusable(setting, path, format!("no usable CA certificate: {error}")))?;
@@ -125,11 +153,20 @@ pub(crate) fn read_certified_key(
     cert: &Path,
     key_setting: &str,
     key: &Path,
+    password: &FilePassword,
 ) -> Result<CertifiedKey, TlsError> {
-    let chain = read_certificates(cert_setting, cert)?;
+    let chain = read_certificates(cert_setting, cert, password)?;
     let key_bytes = read(key_setting, key)?;
     let no_key = || TlsError::NoKey { setting: key_setting.to_owned(), path: key.to_owned() };
-    let private = PrivateKeyDer::from_pem_slice(&key_bytes).map_err(|_| no_key())?;
+    let private = if is_der(&key_bytes) {
+        encrypted::open_archive(&key_bytes, password).map(|archive| archive.key)
+    } else if password.0.is_empty() {
+        Ok(PrivateKeyDer::from_pem_slice(&key_bytes).ok())
+    } else {
+        let unencrypted = || PrivateKeyDer::from_pem_slice(&key_bytes).ok().map(Ok);
+        encrypted::decrypt_key(&key_bytes, password).or_else(unencrypted).transpose()
+    };
+    let private = private.map_err(|reason| unusable(key_setting, key, reason))?.ok_or_else(no_key)?;
     CertifiedKey::from_der(chain, private, &provider()).map_err(|error| match error {
         Error::InconsistentKeys(_) => TlsError::KeyMismatch { cert: cert.to_owned(), key: key.to_owned() },
         Error::InvalidCertificate(error) => {
@@ -183,7 +220,7 @@ pub fn chain_expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
 
 /// Returns the earliest expiry time of the certificates in a file. Errors refer to the file by `setting`.
 pub fn file_expiry(setting: &str, path: &Path) -> Result<SystemTime, TlsError> {
-    chain_expiry(&read_certificates(setting, path)?)
+    chain_expiry(&read_certificates(setting, path, &FilePassword::default())?)
         .ok_or_else(|| TlsError::NoCertificate { setting: setting.to_owned(), path: path.to_owned() })
 }
 

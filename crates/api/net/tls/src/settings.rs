@@ -7,7 +7,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::pem::{self, Validity};
 use crate::self_signed::{self, SelfSignedCertificate};
-use crate::{TlsError, accept, ciphers};
+use crate::{FilePassword, TlsError, accept, ciphers};
 
 /// The port that a set of TLS settings applies to. It determines the flag names in error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,10 +106,13 @@ impl TlsVersionRange {
 /// The TLS settings of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The PEM certificate chain: the port's own certificate, followed by any intermediate certificates.
+    /// The certificate chain: the port's own certificate, followed by any intermediate certificates. The
+    /// file may be PEM, DER or a PKCS #12 archive.
     pub cert_file: Option<PathBuf>,
-    /// The PEM private key of `cert_file`.
+    /// The private key of `cert_file`, in PEM format or in a PKCS #12 archive.
     pub key_file: Option<PathBuf>,
+    /// The password of those files that are PKCS #12 archives or encrypted PKCS #8 keys.
+    pub password: FilePassword,
     /// The certificate to present on outgoing connections. Defaults to `cert_file`.
     pub client_cert_file: Option<PathBuf>,
     /// The PEM private key of `client_cert_file`.
@@ -127,6 +130,13 @@ pub struct TlsSettings {
     pub auto_tls: bool,
     /// If not empty, the remote certificate must have one of these common names.
     pub allowed_common_names: Vec<String>,
+    /// Whether `allowed_common_names` alone identifies the remote side, as among Event Store nodes. A name
+    /// may then begin with `*.` to match any first label, and a server's certificate need not cover the host
+    /// at which it was reached.
+    pub identifies_by_common_name: bool,
+    /// Whether a client may present a certificate that is valid only for servers, which is all that public
+    /// CAs issue.
+    pub accepts_server_usage: bool,
     /// If not empty, the remote certificate must be valid for one of these host names.
     pub allowed_hostnames: Vec<String>,
     /// Whether a client's source address must match the hosts in its certificate, if the certificate lists
@@ -137,7 +147,7 @@ pub struct TlsSettings {
     /// The allowed TLS versions.
     pub versions: TlsVersionRange,
     /// If not empty, the IANA names of the TLS 1.2 cipher suites to offer. All TLS 1.3 suites are offered
-    /// unless the list names some of them.
+    /// unless the list names some of them. Obsolete suites in the list are skipped.
     pub cipher_suites: Vec<String>,
     /// The validity period of generated self-signed certificates, in years.
     pub self_signed_years: u32,
@@ -148,6 +158,7 @@ impl Default for TlsSettings {
         Self {
             cert_file: None,
             key_file: None,
+            password: FilePassword::default(),
             client_cert_file: None,
             client_key_file: None,
             trusted_ca_file: None,
@@ -155,6 +166,8 @@ impl Default for TlsSettings {
             client_cert_optional: false,
             auto_tls: false,
             allowed_common_names: Vec::new(),
+            identifies_by_common_name: false,
+            accepts_server_usage: false,
             allowed_hostnames: Vec::new(),
             check_addresses: false,
             crl_file: None,
@@ -231,7 +244,7 @@ impl TlsSettings {
             }
         }
         if let Some(path) = &self.trusted_ca_file {
-            pem::read_root_store(&port.setting("trusted-ca-file"), path)?;
+            pem::read_root_store(&port.setting("trusted-ca-file"), path, &self.password)?;
         }
         for identity in [self.server_identity(port), self.client_identity(port)].into_iter().flatten() {
             identity.load()?;
@@ -241,7 +254,9 @@ impl TlsSettings {
 
     fn server_identity(&self, port: PortKind) -> Option<TlsIdentity> {
         let (cert, key) = (self.cert_file.clone()?, self.key_file.clone()?);
-        Some(TlsIdentity::from_files(port.setting("cert-file"), port.setting("key-file"), cert, key))
+        let (cert_setting, key_setting) = (port.setting("cert-file"), port.setting("key-file"));
+        let password = self.password.clone();
+        Some(TlsIdentity(IdentitySource::Files { cert_setting, key_setting, cert, key, password }))
     }
 
     /// Returns the separate identity for outgoing connections, if one is configured.
@@ -288,7 +303,7 @@ pub struct TlsIdentity(IdentitySource);
 /// The location of a certificate and key, with the setting names to use in error messages.
 #[derive(Clone, Debug)]
 enum IdentitySource {
-    Files { cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf },
+    Files { cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf, password: FilePassword },
     Generated { setting: String, generated: SelfSignedCertificate },
 }
 
@@ -297,7 +312,13 @@ impl TlsIdentity {
     /// setting names.
     #[must_use]
     pub fn from_files(cert_setting: String, key_setting: String, cert: PathBuf, key: PathBuf) -> Self {
-        Self(IdentitySource::Files { cert_setting, key_setting, cert, key })
+        Self(IdentitySource::Files {
+            cert_setting,
+            key_setting,
+            cert,
+            key,
+            password: FilePassword::default(),
+        })
     }
 
     pub(crate) fn paths(&self) -> Vec<PathBuf> {
@@ -318,8 +339,8 @@ impl TlsIdentity {
     /// Loads the certificate and the key, and checks that they match.
     fn load(&self) -> Result<CertifiedKey, TlsError> {
         match &self.0 {
-            IdentitySource::Files { cert_setting, key_setting, cert, key } => {
-                pem::read_certified_key(cert_setting, cert, key_setting, key)
+            IdentitySource::Files { cert_setting, key_setting, cert, key, password } => {
+                pem::read_certified_key(cert_setting, cert, key_setting, key, password)
             }
             IdentitySource::Generated { setting, generated } => pem::parse_self_signed(setting, generated),
         }

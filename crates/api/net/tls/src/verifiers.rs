@@ -6,13 +6,14 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore,
+    SignatureScheme,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
@@ -24,6 +25,8 @@ use crate::{pem, provider};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AllowedNames {
     pub common_names: Vec<String>,
+    /// See [`TlsSettings::identifies_by_common_name`](crate::TlsSettings::identifies_by_common_name).
+    pub identifies_by_common_name: bool,
     pub hostnames: Vec<ServerName<'static>>,
 }
 
@@ -32,6 +35,15 @@ pub(crate) struct AllowedNames {
 pub(crate) struct NameNotAllowed(String);
 
 impl AllowedNames {
+    fn allows_common_name(&self, name: &str) -> bool {
+        self.common_names.iter().any(|allowed| match allowed.strip_prefix("*.") {
+            Some(domain) if self.identifies_by_common_name => {
+                name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+            }
+            _ => allowed == name,
+        })
+    }
+
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let reject = |reason: String| {
             Err(Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(NameNotAllowed(
@@ -40,7 +52,7 @@ impl AllowedNames {
         };
         if !self.common_names.is_empty() {
             let names = pem::common_names(certificate);
-            if !names.iter().any(|name| self.common_names.contains(name)) {
+            if !names.iter().any(|name| self.allows_common_name(name)) {
                 return reject(format!("its common name {names:?} is not in the allowed list"));
             }
         }
@@ -55,10 +67,21 @@ impl AllowedNames {
     }
 }
 
+fn is_usage_error(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. }
+        )
+    )
+}
+
 /// Verifies the certificates of connecting clients and peers.
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     pub inner: Arc<dyn ClientCertVerifier>,
+    /// If set, a certificate that is valid for a server under these CAs is accepted too.
+    pub server_roots: Option<Arc<RootCertStore>>,
     pub exact: ExactTrust,
     pub allowed: AllowedNames,
 }
@@ -78,7 +101,16 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Err(reason) = self.inner.verify_client_cert(end_entity, intermediates, now) {
+        let is_valid_for_servers = |roots: &Arc<RootCertStore>| {
+            let algorithms = provider().signature_verification_algorithms.all;
+            ParsedCertificate::try_from(end_entity).is_ok_and(|parsed| {
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)
+                    .is_ok()
+            })
+        };
+        if let Err(reason) = self.inner.verify_client_cert(end_entity, intermediates, now)
+            && !(is_usage_error(&reason) && self.server_roots.as_ref().is_some_and(is_valid_for_servers))
+        {
             self.exact.verify(end_entity, CertificateUsage::Client, now, reason)?;
         }
         self.allowed.check(end_entity)?;
@@ -138,11 +170,22 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(inner) = &self.inner else { return Ok(ServerCertVerified::assertion()) };
-        if let Err(reason) =
-            inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-        {
-            self.exact.verify(end_entity, CertificateUsage::Server, now, reason)?;
-            rustls::client::verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
+        let checks_host = !self.allowed.identifies_by_common_name;
+        match inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
+            Ok(_) => {}
+            // The name is checked last, so the chain is valid.
+            Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) if !checks_host => {}
+            Err(reason) => {
+                self.exact.verify(end_entity, CertificateUsage::Server, now, reason)?;
+                if checks_host {
+                    rustls::client::verify_server_name(
+                        &ParsedCertificate::try_from(end_entity)?,
+                        server_name,
+                    )?;
+                }
+            }
         }
         self.allowed.check(end_entity)?;
         Ok(ServerCertVerified::assertion())

@@ -9,6 +9,8 @@ use quorate_replica::membership::Member;
 
 use crate::locks::locked;
 
+const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+
 /// The state that was last logged.
 #[derive(Debug, PartialEq, Eq)]
 enum LoggedState {
@@ -33,7 +35,9 @@ impl Reachability {
 
     pub fn record_connected(&self) {
         if self.transition_to(LoggedState::Connected) {
-            tracing::info!(peer = %self.peer.id, name = self.peer.name, "connected to a peer");
+            // These are etcd's words. The entry point of bitnami's image waits for them at every restart.
+            let message = "established TCP streaming connection with remote peer";
+            tracing::info!(peer = %self.peer.id, name = self.peer.name, "{message}");
         }
     }
 
@@ -60,6 +64,10 @@ impl Reachability {
         let Member { id, name, peer_urls, .. } = &self.peer;
         if is_down {
             tracing::info!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer yet");
+        } else if error.contains(CLUSTER_MISMATCH) {
+            // Scripts written for etcd look for a field `error` with exactly this value.
+            let (detail, error) = (error, CLUSTER_MISMATCH);
+            tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, detail, "cannot connect to a peer");
         } else {
             tracing::warn!(peer = %id, name, urls = peer_urls.join(","), error, "cannot connect to a peer");
         }

@@ -112,15 +112,8 @@ fn invalid_settings_are_rejected_before_anything_is_opened() {
         (&["--election-timeout=50001"], "is too long"),
         (&["--max-request-bytes=0"], "max-request-bytes: must be between 1 and"),
         (&["--max-request-bytes=268435457"], "the largest request that can be stored"),
-        (&["--enable-log-rotation"], "log-outputs must be the path of exactly one file"),
-        (
-            &[
-                "--enable-log-rotation",
-                "--log-outputs=q.log",
-                "--log-rotation-config-json={\"compress\":true}",
-            ],
-            "\"compress\" is not supported yet",
-        ),
+        (&["--enable-log-rotation"], "log-outputs must include the path of exactly one file"),
+        (&["--client-cert-auth"], "client-cert-auth is set, but listen-client-urls has no https:// URL"),
         (&["--config-file=/no/such/file"], "cannot read the configuration file /no/such/file"),
     ] {
         let (_guard, dir) = scratch();
@@ -139,14 +132,14 @@ fn variables_and_files_are_checked_like_flags() {
     assert!(error.contains("invalid value \"x\" for ETCD_ELECTION_TIMEOUT"), "{error}");
     let (_guard, dir) = scratch();
     let file = dir.join("q.yaml");
-    std::fs::write(&file, "name: a\nno-such-key: 1\n").expect("the file can be written");
+    std::fs::write(&file, "name: a\npre-vote: perhaps\n").expect("the file can be written");
     let path = file.display().to_string();
     for (arguments, variables) in [
         (vec!["server", "--config-file", &path], vec![]),
         (vec!["server"], vec![("ETCD_CONFIG_FILE", path.as_str())]),
     ] {
         let error = error_of(&quorate(&arguments, &variables), 1);
-        assert!(error.contains("unknown key \"no-such-key\""), "{error}");
+        assert!(error.contains("invalid value for \"pre-vote\""), "{error}");
     }
 }
 
@@ -157,13 +150,11 @@ fn invalid_config_files_are_reported_with_the_location() {
         ("name: 'a\n", "q.yaml is not valid YAML: "),
         ("{", "q.yaml is not valid YAML: "),
         ("- a\n- b\n", "q.yaml is not valid YAML: "),
-        ("name: a\nname: b\n", "q.yaml is not valid YAML: "),
         ("a: &a [*a]\n", "q.yaml is not valid YAML: "),
         ("name: \"\\xff\n", "q.yaml is not valid YAML: "),
         ("heartbeat-interval: soon\n", "invalid value for \"heartbeat-interval\" in the configuration file"),
         ("heartbeat-interval: -1\n", "invalid value for \"heartbeat-interval\" in the configuration file"),
         ("election-timeout: 10\n", "should be at least five times"),
-        ("peer-transport-security: {cert: x}\n", "unknown key \"peer-transport-security.cert\""),
         ("client-transport-security: yes please\n", "must be a section"),
         ("initial-cluster-state: old\n", "must be one of: new, existing"),
         ("feature-gates: {NoSuchGate: true}\n", "unrecognized feature gate: NoSuchGate"),

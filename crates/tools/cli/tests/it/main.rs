@@ -9,6 +9,7 @@ mod command_line;
 mod console;
 mod corrupt_disk;
 mod ctl;
+mod deployments;
 mod doctor;
 mod etcd2;
 mod format_versions;

@@ -3,7 +3,7 @@
 use crate::settings::Flag;
 use crate::settings::FlagGroup::Legacy;
 use crate::settings::FlagSupport::Renamed;
-use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, Text, Uint};
+use crate::settings::ValueKind::{self, Bool, Choice, Duration, Int, List, Text, Uint};
 
 const fn experimental(name: &'static str, kind: ValueKind, default: &'static str) -> Flag {
     let (_, current) = name.split_at("experimental-".len());
@@ -44,7 +44,7 @@ pub(super) const FLAGS: &[Flag] = &[
     Legacy
         .flag(
             "v2-deprecation",
-            Choice(&["write-only", "write-only-drop-data", "gone"]),
+            Choice(&["not-yet", "write-only", "write-only-drop-data", "write-only-skip-check", "gone"]),
             "write-only",
             "Deprecation stage of etcd's v2 store.",
         )
@@ -143,6 +143,19 @@ pub(super) const FLAGS: &[Flag] = &[
     Legacy
         .flag("log-package-levels", Text, "", "Log levels of individual packages (etcd 3.4).")
         .ignored("--log-level sets one level for the whole log"),
+    Flag {
+        support: Renamed("log-outputs"),
+        ..Legacy.flag("log-output", List, "default", "Deprecated alias of --log-outputs (etcd 3.4).")
+    },
+    Legacy.flag("debug", Bool, "false", "Log at the debug level, whatever --log-level is (etcd 3.4)."),
+    Legacy
+        .flag(
+            "next-cluster-version-compatible",
+            Bool,
+            "false",
+            "Run in a cluster of the next version, during a downgrade (etcd 3.4).",
+        )
+        .ignored("members of adjacent versions run together without a downgrade procedure"),
     obsolete_flag("cluster-active-size"),
     obsolete_flag("cluster-remove-delay"),
     obsolete_flag("cluster-sync-interval"),

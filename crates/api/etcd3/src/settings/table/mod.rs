@@ -109,8 +109,10 @@ mod tests {
     /// Checks the flags that etcd had removed by version 3.6.
     #[test]
     fn flags_that_only_etcd_3_4_and_3_5_have_are_known() {
-        let flags = "experimental-backend-bbolt-freelist-type log-package-levels enable-v2 proxy proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
-                     proxy-read-timeout experimental-enable-v2v3 experimental-wait-cluster-ready-timeout";
+        let flags = "debug log-output next-cluster-version-compatible experimental-backend-bbolt-freelist-type \
+                     log-package-levels enable-v2 proxy proxy-failure-wait proxy-refresh-interval \
+                     proxy-dial-timeout proxy-write-timeout proxy-read-timeout \
+                     experimental-enable-v2v3 experimental-wait-cluster-ready-timeout";
         let unknown: Vec<&str> = flags.split_whitespace().filter(|name| find(name).is_none()).collect();
         assert_eq!(unknown, Vec::<&str>::new());
     }

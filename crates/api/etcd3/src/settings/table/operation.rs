@@ -10,7 +10,7 @@ const COMPACTION_PACE: &str = "compaction runs concurrently with writes and thro
 pub(super) const FLAGS: &[Flag] = &[
     Logging.flag(
         "log-level",
-        Choice(&["debug", "info", "warn", "error", "panic", "fatal"]),
+        Choice(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]),
         "info",
         "Minimum severity to log.",
     ),
@@ -27,13 +27,13 @@ pub(super) const FLAGS: &[Flag] = &[
         "Log outputs: stderr (the default), stdout, systemd/journal, or file paths.",
     ),
     Logging
-        .flag("logger", Choice(&["zap"]), "zap", "Logger implementation.")
+        .flag("logger", Choice(&["zap", "capnslog"]), "zap", "Logger implementation.")
         .ignored("Quorate has only one logger"),
     Logging.flag(
         "enable-log-rotation",
         Bool,
         "false",
-        "Rotate the log file. log-outputs must be the path of exactly one file.",
+        "Rotate the log file. log-outputs must include exactly one file.",
     ),
     Logging.flag(
         "log-rotation-config-json",

@@ -2,6 +2,7 @@
 
 mod files;
 mod handshake;
+mod node_certificates;
 mod reload;
 mod revoked;
 

@@ -146,6 +146,8 @@ fn cipher_suite_names_are_validated() {
     };
     let valid = ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"];
     assert_eq!(check(&valid, TlsVersion::Tls12), Ok(()));
+    assert_eq!(check(&[valid[0], "TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12), Ok(()));
+    assert!(check(&[valid[0], "TLS_MISSPELLED"], TlsVersion::Tls12).is_err());
     let unknown = check(&["TLS_RSA_WITH_AES_128_CBC_SHA"], TlsVersion::Tls12)
         .expect_err("the cipher suite is rejected")
         .to_string();
