@@ -1,7 +1,7 @@
 """Compares a Quorate server with a Colonies server, call by call.
 
 Both servers must allow executors to register again, and must not unregister stale ones. `psql` must be in
-PATH, and the PG... variables must lead it to the database of Colonies.
+PATH or named by PSQL, and the PG... variables must lead it to the database of Colonies.
 """
 
 import argparse

@@ -2,6 +2,7 @@
 
 import base64
 import itertools
+import os
 import subprocess
 import time
 
@@ -125,7 +126,7 @@ class RandomCalls(Colony):
                   WHERE processgraph_id = '{graph}' AND state > 2
                   AND (end_time > to_timestamp({since}) OR end_time < '1970-01-01')) ended
             WHERE p.process_id = ended.process_id"""
-        subprocess.run(["psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-c", statements], check=True)
+        subprocess.run([os.environ.get("PSQL", "psql"), "-Xq", "-v", "ON_ERROR_STOP=1", "-c", statements], check=True)
 
     @weight(2)
     def change_executor(self):

@@ -87,3 +87,43 @@ impl ColoniesState {
 fn first_text<'a>(message: &'a RequestMessage, pointers: &[&str]) -> Option<&'a str> {
     pointers.iter().map(|pointer| message.text_at(pointer)).find(|text| !text.is_empty())
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_models::jobs::{Identity, JobsAction};
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::{ClusterSettings, Colonies, Config, bootstrap};
+
+    #[tokio::test]
+    async fn registering_an_identity_does_not_capture_its_requests() {
+        let [server, owner, victim] = [1, 2, 3].map(|byte| Identity([byte; 32]));
+        let member = quorate_member::start(quorate_member::Config::new("a")).expect("the member starts");
+        let settings = ClusterSettings { server_id: Some(server.to_string()), ..ClusterSettings::default() };
+        while bootstrap(&member.handle(), &settings).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        let state = Colonies::new(member.handle(), Config::default()).shared;
+        let write = async |signer, action| state.propose_object_write(signer, action).await.ok();
+        let [hostile, home, foreign] = ["hostile", "home", "foreign"].map(|name| Name::try_from(name).expect(name));
+        write(server, JobsAction::AddColony { name: hostile.clone(), id: owner }).await;
+        write(server, JobsAction::AddColony { name: foreign, id: owner }).await;
+        let own = write(server, JobsAction::AddColony { name: home.clone(), id: victim }).await;
+        let user = jobs::User { id: victim, ..jobs::User::default() };
+        for (signer, colony) in [(owner, hostile), (victim, home.clone())] {
+            let add = JobsAction::AddUser { colony, user: user.clone(), document: Default::default() };
+            assert!(write(signer, add).await.is_some());
+        }
+        let process = write(victim, JobsAction::Submit { colony: home, job: Default::default() }).await;
+        let process = state.object_id(process.expect("the process is submitted"));
+
+        let charged = |fields: Value| {
+            state.charged_colony(&SignedCall { kind: String::new(), signer: victim, message: RequestMessage::new(fields) })
+        };
+        assert!(own.is_some());
+        assert_eq!(charged(json!({ "spec": { "conditions": { "colonyname": "home" } } })), own);
+        assert_eq!(charged(json!({ "processid": process })), own);
+        assert_eq!(charged(json!({ "colonyname": "foreign" })), None);
+    }
+}

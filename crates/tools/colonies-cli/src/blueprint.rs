@@ -1,5 +1,6 @@
 //! `colonies blueprint`: manages blueprints, which describe a desired state that executors reconcile.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,9 +11,9 @@ use quorate_colonies_client::session::{
 };
 use quorate_colonies_wire::{PrivateKey, objects};
 use serde_json::{Value, json};
-use tracing::info;
 
 use super::executor::APPROVED;
+use crate::console::report;
 
 /// Manage blueprints: desired state that executors reconcile.
 #[derive(Debug, Args)]
@@ -61,7 +62,7 @@ enum Command {
     Set {
         #[command(flatten)]
         item: NameArg,
-        /// Dot-separated path of the field.
+        /// Dot-separated path of an existing field, such as spec.replicas or replicas.
         #[arg(long)]
         key: String,
         /// New value, as JSON or as a plain string.
@@ -91,8 +92,9 @@ enum Command {
     },
     /// Show the logs of the executors that reconcile a blueprint.
     Log {
-        #[command(flatten)]
-        item: NameArg,
+        /// Blueprint name; without it, the logs of all reconcilers are shown.
+        #[arg(long)]
+        name: Option<String>,
         /// Maximum number of log lines.
         #[arg(short, long, default_value_t = 100)]
         count: usize,
@@ -137,7 +139,7 @@ impl BlueprintArgs {
             Command::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprint": in_colony(read_json(&spec)?, &colony) });
                 let added: Value = session.create("addblueprintmsg", &key, message).await?;
-                info!(Name = added["metadata"]["name"].as_str().unwrap_or_default(), "Blueprint added");
+                report_blueprint("Blueprint added", &added);
                 Ok(())
             }
             Command::Ls { kind } => {
@@ -159,31 +161,25 @@ impl BlueprintArgs {
             }
             Command::Update(SpecFileArg { spec }) => {
                 let blueprint = in_colony(read_json(&spec)?, &colony);
-                session.send("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
-                info!("Blueprint updated");
+                let updated = session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                report_blueprint("Blueprint updated", &updated);
                 Ok(())
             }
             Command::Set { item, key: field, value } => {
                 let mut blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
-                let path = format!("/spec/{}", field.replace('.', "/"));
-                let value = parse_replacement(blueprint.pointer(&path), value);
-                match blueprint.pointer_mut(&path) {
-                    Some(slot) => *slot = value,
-                    None => {
-                        let (parent, last) = path.rsplit_once('/').expect("the path starts with /spec/");
-                        let parent = blueprint.pointer_mut(parent).and_then(Value::as_object_mut);
-                        parent
-                            .with_context(|| format!("cannot set {field}: its parent object does not exist"))?
-                            .insert(last.to_owned(), value);
-                    }
+                set_field(&mut blueprint, &field, value)?;
+                let updated = session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                report_blueprint("Blueprint field updated", &updated);
+                // The update starts a reconciliation only if the value differs, but users expect one anyway.
+                match session.request::<objects::Process>("reconcileblueprintmsg", &key, named(&item.name)).await {
+                    Ok(process) => report!("Reconciliation triggered", ProcessID = process.processid),
+                    Err(error) => tracing::warn!(%error, "Failed to trigger reconciliation"),
                 }
-                session.send("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
-                info!(Name = item.name, "Blueprint updated");
                 Ok(())
             }
             Command::Remove(item) => {
                 session.send("removeblueprintmsg", &key, named(&item.name)).await?;
-                info!(Name = item.name, "Blueprint removed");
+                report!("Blueprint removed", ColonyName = colony, Name = item.name);
                 Ok(())
             }
             Command::Reconcile { item, force } => {
@@ -191,8 +187,11 @@ impl BlueprintArgs {
                 message["force"] = force.into();
                 let process: objects::Process =
                     session.create("reconcileblueprintmsg", &key, message).await?;
-                info!(ProcessId = process.processid, "Reconciliation submitted");
-                Ok(())
+                report!("Submitted reconciliation process", BlueprintName = item.name, Force = force, ProcessID = process.processid);
+                if session.json {
+                    return Ok(());
+                }
+                quorate_command::print::write(format!("Reconciliation process submitted: {}\n", process.processid).as_bytes())
             }
             Command::History { item, limit, generation } => {
                 let blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
@@ -214,10 +213,13 @@ impl BlueprintArgs {
                     ]
                 })
             }
-            Command::Log { item, count, follow } => {
-                let blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
+            Command::Log { name, count, follow } => {
+                let blueprint = match name {
+                    Some(name) => Some(get_blueprint(&session, &key, named(&name)).await?),
+                    None => None,
+                };
                 let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
-                inspector.print_logs(&blueprint, count, follow).await
+                inspector.print_logs(blueprint.as_ref(), count, follow).await
             }
             Command::Doctor { name, fix } => {
                 let inspector = ReconcilerInspector::new(&session, &key, &colony).await?;
@@ -243,8 +245,10 @@ struct ReconcilerInspector<'a> {
 
 /// The interval at which logs are polled.
 const LOG_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of crons that a server returns in one response.
-const CRONS_MAX: i64 = 100;
+/// A count that selects all crons.
+const CRONS_MAX: i32 = i32::MAX;
+/// The interval of the cron that the server creates for each kind and location.
+const RECONCILE_INTERVAL_SECS: i64 = 60;
 
 impl<'a> ReconcilerInspector<'a> {
     async fn new(session: &'a ClientSession, key: &'a PrivateKey, colony: &'a str) -> anyhow::Result<Self> {
@@ -270,12 +274,16 @@ impl<'a> ReconcilerInspector<'a> {
         self.executors.iter().filter(move |item| item.executortype == kind && item.state == APPROVED)
     }
 
-    async fn print_logs(&self, blueprint: &Value, count: usize, follow: bool) -> anyhow::Result<()> {
-        let kind = self.executor_type(blueprint).context("no definition exists for this blueprint's kind")?;
+    async fn print_logs(&self, blueprint: Option<&Value>, count: usize, follow: bool) -> anyhow::Result<()> {
+        let kind = blueprint.map(|blueprint| self.executor_type(blueprint).context("no definition exists for this blueprint's kind")).transpose()?;
+        let is_reconciler = |executor: &&objects::Executor| match kind {
+            Some(kind) => executor.executortype == kind,
+            None => executor.executortype.contains("reconciler"),
+        };
         let (mut since, mut latest) = (0, true);
         loop {
             let mut logs: Vec<objects::Log> = Vec::new();
-            for executor in self.executors_of(kind) {
+            for executor in self.executors.iter().filter(is_reconciler) {
                 let message = json!({
                     "colonyname": self.colony,
                     "executorname": executor.executorname,
@@ -293,11 +301,11 @@ impl<'a> ReconcilerInspector<'a> {
             latest = false;
             let line = |log: &objects::Log| {
                 format!(
-                    "{} {}: {}",
+                    "{} {}: {}\n",
                     quorate_colonies_wire::format_time(log.timestamp),
                     log.executorname,
-                    log.message
-                )
+log.message.trim_end()
+)
             };
             self.session.print_logs(&logs[surplus..], line)?;
             if !follow {
@@ -308,16 +316,16 @@ impl<'a> ReconcilerInspector<'a> {
     }
 
     async fn doctor(&self, blueprints: &[Value], fix: bool) -> anyhow::Result<()> {
-        let (mut findings, mut problem_count) = (Vec::new(), 0);
+        let (mut findings, mut problem_count, mut created) = (Vec::new(), 0, BTreeSet::new());
         for blueprint in blueprints {
             let name = blueprint["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             for (check, result) in self.run_checks(blueprint) {
                 let description = match result {
                     Ok(()) => "ok".to_owned(),
                     Err(ReconcileProblem::CronMissing) if fix => {
-                        // Updating a blueprint makes the server create its missing cron.
-                        let message = json!({ "blueprint": blueprint });
-                        self.session.send("updateblueprintmsg", self.key, message).await?;
+                        if created.insert(cron_name(blueprint)) {
+                            self.add_cron(blueprint).await?;
+                        }
                         "was missing, and has been created".to_owned()
                     }
                     Err(problem) => {
@@ -338,6 +346,32 @@ impl<'a> ReconcilerInspector<'a> {
         Ok(())
     }
 
+    /// Adds the cron that reconciles the blueprints of this one's kind and location.
+    async fn add_cron(&self, blueprint: &Value) -> anyhow::Result<()> {
+        let definition = self.definitions.iter().find(|item| item["spec"]["names"]["kind"] == blueprint["kind"]);
+        let handler = &definition.context("no definition exists for this blueprint's kind")?["spec"]["handler"];
+        let conditions = json!({
+            "executortype": handler["executorType"],
+            "locationname": blueprint["metadata"]["locationname"],
+        });
+        let function = json!({
+            "nodename": "reconcile",
+            "funcname": handler["functionName"],
+            "kwargs": { "kind": blueprint["kind"] },
+            "maxretries": -1,
+            "conditions": conditions,
+        });
+        let cron = objects::Cron {
+            colonyname: self.colony.to_owned(),
+            name: cron_name(blueprint),
+            interval: RECONCILE_INTERVAL_SECS,
+            waitforprevprocessgraph: true,
+            workflowspec: json!({ "colonyname": self.colony, "functionspecs": [function] }).to_string(),
+            ..objects::Cron::default()
+        };
+        self.session.send("addcronmsg", self.key, json!({ "cron": cron })).await
+    }
+
     fn run_checks(&self, blueprint: &Value) -> Vec<(&'static str, Result<(), ReconcileProblem>)> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, location) = (text(&blueprint["kind"]), text(&blueprint["metadata"]["locationname"]));
@@ -348,11 +382,7 @@ impl<'a> ReconcilerInspector<'a> {
             location.is_empty() || item.locationname.to_lowercase() == location.to_lowercase()
         };
         let has_executor = self.executors_of(executor_type).any(matches_location);
-        let cron = if location.is_empty() {
-            format!("reconcile-{kind}")
-        } else {
-            format!("reconcile-{kind}-{location}")
-        };
+        let cron = cron_name(blueprint);
         let has_cron = self.crons.iter().any(|item| item.name == cron);
         vec![
             ("definition", Ok(())),
@@ -392,6 +422,38 @@ async fn get_blueprint(session: &ClientSession, key: &PrivateKey, message: Value
     session.request("getblueprintmsg", key, message).await
 }
 
+fn report_blueprint(message: &str, blueprint: &Value) {
+    let text = |pointer| blueprint.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    report!(
+        message,
+        BlueprintID = text("/blueprintid"),
+        Generation = blueprint["metadata"]["generation"].as_i64().unwrap_or(0),
+        Kind = text("/kind"),
+        Name = text("/metadata/name"),
+    );
+}
+
+/// Returns the name of the cron that reconciles a blueprint.
+fn cron_name(blueprint: &Value) -> String {
+    let kind = blueprint["kind"].as_str().unwrap_or_default();
+    match blueprint["metadata"]["locationname"].as_str().unwrap_or_default() {
+        "" => format!("reconcile-{kind}"),
+        location => format!("reconcile-{kind}-{location}"),
+    }
+}
+
+/// Replaces an existing field of the specification, so that a mistyped name is an error.
+fn set_field(blueprint: &mut Value, path: &str, input: String) -> anyhow::Result<()> {
+    let mut field = &mut blueprint["spec"];
+    for name in path.strip_prefix("spec.").unwrap_or(path).split('.') {
+        field = field.get_mut(name).with_context(|| {
+            format!("cannot set {path}: the field '{name}' does not exist in the blueprint's specification")
+        })?;
+    }
+    *field = parse_replacement(Some(field), input);
+    Ok(())
+}
+
 /// Parses `input` as JSON, falling back to a string. A string field remains a string, so that replacing the
 /// version "1.10" with 1.20 does not produce a number.
 fn parse_replacement(old: Option<&Value>, input: String) -> Value {
@@ -409,12 +471,22 @@ fn in_colony(mut object: Value, colony: &str) -> Value {
 
 impl DefinitionCommand {
     async fn run(self, session: &ClientSession, key_arg: Option<&str>, colony: &str) -> anyhow::Result<()> {
-        let key = session.key(key_arg, Signer::Colony)?;
+        let key = match self {
+            Self::Add(_) | Self::Remove(_) => session.key(key_arg, Signer::Colony)?,
+            Self::Ls | Self::Get(_) => session.key(key_arg, Signer::Member).or_else(|_| session.key(key_arg, Signer::Colony))?,
+        };
         match self {
             Self::Add(SpecFileArg { spec }) => {
                 let message = json!({ "blueprintdefinition": in_colony(read_json(&spec)?, colony) });
-                session.create::<Value>("addblueprintdefinitionmsg", &key, message).await?;
-                info!("Blueprint definition added");
+                let added: Value = session.create("addblueprintdefinitionmsg", &key, message).await?;
+                let text = |pointer| added.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+                report!(
+                    "BlueprintDefinition added",
+                    BlueprintDefinitionID = text("/blueprintdefinitionid"),
+                    ColonyName = text("/metadata/colonyname"),
+                    Kind = text("/spec/names/kind"),
+                    Name = text("/metadata/name"),
+                );
                 Ok(())
             }
             Self::Ls => {
@@ -440,7 +512,7 @@ impl DefinitionCommand {
             Self::Remove(item) => {
                 let message = json!({ "namespace": colony, "name": item.name });
                 session.send("removeblueprintdefinitionmsg", &key, message).await?;
-                info!(Name = item.name, "Blueprint definition removed");
+                report!("BlueprintDefinition removed", ColonyName = colony, Name = item.name);
                 Ok(())
             }
         }

@@ -6,7 +6,8 @@ use quorate_colonies_client::session::{
 };
 use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
-use tracing::info;
+
+use crate::console::{Confirmation, report};
 
 /// Manage colonies.
 #[derive(Debug, Args)]
@@ -31,8 +32,10 @@ enum ColonyCommand {
         #[arg(long)]
         serverprvkey: Option<String>,
     },
-    /// Remove a colony and all its data.
+    /// Remove a colony and all its data; asks for confirmation on a terminal.
     Remove {
+        #[command(flatten)]
+        confirmation: Confirmation,
         /// Colony name.
         #[arg(long)]
         name: String,
@@ -78,13 +81,16 @@ impl ColonyArgs {
                 };
                 let colony = json!({ "colonyid": id, "name": name });
                 session.create::<Value>("addcolonymsg", &key, json!({ "colony": colony })).await?;
-                info!(ColonyID = id, ColonyName = name, "Colony added");
+                report!("Colony added", ColonyID = id, ColonyName = name);
                 Ok(())
             }
-            ColonyCommand::Remove { name, serverprvkey } => {
+            ColonyCommand::Remove { name, serverprvkey, confirmation } => {
                 let key = session.key(serverprvkey.as_deref(), Signer::Server)?;
+                if !confirmation.confirms_interactive_removal(&format!("colony <{name}> and all its data"))? {
+                    return Ok(());
+                }
                 session.send("removecolonymsg", &key, json!({ "colonyname": name })).await?;
-                info!(ColonyName = name, "Colony removed");
+                report!("Colony removed", ColonyName = name);
                 Ok(())
             }
             ColonyCommand::Ls { serverprvkey } => {
@@ -106,14 +112,14 @@ impl ColonyArgs {
                 let (key, name) =
                     (session.key(prvkey.as_deref(), Signer::Member)?, colony_name(name.as_deref())?);
                 session.send("getcolonymsg", &key, json!({ "colonyname": name })).await?;
-                info!(ColonyName = name, "Colony exists");
+                report!("Colony exists", ColonyName = name);
                 Ok(())
             }
             ColonyCommand::Chid { colonyid } => {
                 let (key, name) = (session.key(None, Signer::Colony)?, colony_name(None)?);
                 let message = json!({ "colonyname": name, "colonyid": colonyid });
                 session.send("changecolonyidmsg", &key, message).await?;
-                info!(ColonyID = colonyid, ColonyName = name, "Changed colony Id");
+                report!("Changed colony Id", ColonyId = colonyid, ColonyName = name);
                 Ok(())
             }
         }
@@ -159,6 +165,8 @@ enum UserCommand {
     },
     /// Remove a user.
     Remove {
+        #[command(flatten)]
+        confirmation: Confirmation,
         /// User name.
         #[arg(long)]
         name: String,
@@ -179,7 +187,7 @@ impl UserArgs {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let user = objects::User { colonyname: colony, userid, name, email, phone };
                 session.create::<Value>("addusermsg", &key, json!({ "user": user })).await?;
-                info!(Name = user.name, UserId = user.userid, "User added");
+                report!("User added", ColonyName = user.colonyname, Email = user.email, Phone = user.phone, UserId = user.userid, Username = user.name);
                 Ok(())
             }
             UserCommand::Ls => {
@@ -195,10 +203,13 @@ impl UserArgs {
                 let message = json!({ "colonyname": colony, "name": name });
                 session.print_object(&session.request::<objects::User>("getusermsg", &key, message).await?)
             }
-            UserCommand::Remove { name } => {
+            UserCommand::Remove { name, confirmation } => {
                 let key = session.key(None, Signer::Colony)?;
+                if !confirmation.confirms_removal(&format!("user <{name}> in colony <{colony}>"))? {
+                    return Ok(());
+                }
                 session.send("removeusermsg", &key, json!({ "colonyname": colony, "name": name })).await?;
-                info!(Name = name, "User removed");
+                report!("User removed", ColonyName = colony, Username = name);
                 Ok(())
             }
             UserCommand::Chid { userid } => {
@@ -206,7 +217,7 @@ impl UserArgs {
                 session
                     .send("changeuseridmsg", &key, json!({ "colonyname": colony, "userid": userid }))
                     .await?;
-                info!(UserId = userid, "Changed user Id");
+                report!("Changed user Id", ColonyName = colony, UserId = userid);
                 Ok(())
             }
         }
@@ -252,6 +263,8 @@ enum LocationCommand {
     },
     /// Remove a location.
     Remove {
+        #[command(flatten)]
+        confirmation: Confirmation,
         /// Location name.
         #[arg(long)]
         name: String,
@@ -268,8 +281,8 @@ impl LocationArgs {
             LocationCommand::Add { name, desc, long, lat, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let location = json!({ "name": name, "colonyname": colony, "description": desc, "long": long, "lat": lat });
-                session.create::<Value>("addlocationmsg", &key, json!({ "location": location })).await?;
-                info!(Name = name, "Location added");
+                let added: objects::Location = session.create("addlocationmsg", &key, json!({ "location": location })).await?;
+                report!("Location added", ColonyName = colony, Description = desc, Lat = lat, LocationID = added.locationid, Long = long, Name = name);
                 Ok(())
             }
             LocationCommand::Ls => {
@@ -292,12 +305,15 @@ impl LocationArgs {
                     &session.request::<objects::Location>("getlocationmsg", &key, message).await?,
                 )
             }
-            LocationCommand::Remove { name, colonyprvkey } => {
+            LocationCommand::Remove { name, colonyprvkey, confirmation } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
+                if !confirmation.confirms_removal(&format!("location <{name}> in colony <{colony}>"))? {
+                    return Ok(());
+                }
                 session
                     .send("removelocationmsg", &key, json!({ "colonyname": colony, "name": name }))
                     .await?;
-                info!(Name = name, "Location removed");
+                report!("Location removed", ColonyName = colony, LocationName = name);
                 Ok(())
             }
         }

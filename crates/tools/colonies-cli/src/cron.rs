@@ -9,9 +9,9 @@ use quorate_colonies_client::session::{
 };
 use quorate_colonies_wire::objects;
 use serde_json::json;
-use tracing::info;
 
 use super::workflow::read_workflow;
+use crate::console::report;
 
 /// Manage workflows that start on a schedule.
 #[derive(Debug, Args)]
@@ -86,7 +86,7 @@ impl CronArgs {
                     ..objects::Cron::default()
                 };
                 let added: objects::Cron = session.create("addcronmsg", &key, json!({ "cron": new })).await?;
-                info!(CronID = added.cronid, NextRun = added.nextrun, "Cron added");
+                report!("Cron added", CronID = added.cronid);
                 Ok(())
             }
             Command::Ls { count } => {
@@ -114,12 +114,12 @@ impl CronArgs {
             ),
             Command::Run(item) => {
                 session.send("runcronmsg", &key, json!({ "cronid": item.cronid })).await?;
-                info!(CronID = item.cronid, "Running cron");
+                report!("Running cron", CronID = item.cronid);
                 Ok(())
             }
             Command::Remove(item) => {
                 session.send("removecronmsg", &key, json!({ "cronid": item.cronid })).await?;
-                info!(CronID = item.cronid, "Cron removed");
+                report!("Removing cron", CronId = item.cronid);
                 Ok(())
             }
         }

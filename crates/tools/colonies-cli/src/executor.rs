@@ -13,10 +13,10 @@ use quorate_colonies_wire::objects::{self, FunctionSpec};
 use quorate_colonies_wire::{PrivateKey, normalize_json};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
-use tracing::info;
 
 use super::process::{follow, wait_until_finished};
 use super::security::key_id;
+use crate::console::{report, split_list};
 
 /// Executor states: an approved executor may be assigned processes, and an unregistered one has been removed.
 pub(super) const APPROVED: i64 = 1;
@@ -27,6 +27,9 @@ const UNREGISTERED: i64 = 3;
 pub struct ExecutorArgs {
     #[command(flatten)]
     server_args: ServerAddressArgs,
+    /// Ignored, as in Colonies: a colony is selected by its name.
+    #[arg(long = "colonyid", global = true, hide = true)]
+    _colony_id: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -85,7 +88,7 @@ enum Command {
         /// List only executors at this location.
         #[arg(long)]
         location: Option<String>,
-        /// List only executors whose name contains this text.
+        /// List only executors whose name or type contains this text, in any case.
         #[arg(short, long)]
         filter: Option<String>,
     },
@@ -158,7 +161,13 @@ impl NewExecutorArgs {
             send_executor_request(session, &key, "approveexecutormsg", &added.executorname).await?;
             added.state = APPROVED;
         }
-        info!(ExecutorName = added.executorname, ExecutorID = added.executorid, "Executor added");
+        report!(
+            "Executor added",
+            ColonyName = added.colonyname,
+            ExecutorID = added.executorid,
+            ExecutorName = added.executorname,
+            ExecutorType = added.executortype,
+        );
         session.print_json_or_text(&added, "")
     }
 }
@@ -181,7 +190,8 @@ async fn send_executor_request(
 impl ExecutorArgs {
     pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         let session = ClientSession::new(&self.server_args, options)?;
-        let log_done = |kind: &str, name: &str| info!(ExecutorName = name, "Executor {kind}");
+        let colony = colony_name(None)?;
+        let log_done = |kind: &str, name: &str| report!(format!("Executor {kind}"), ColonyName = colony, ExecutorName = name);
         match self.command {
             Command::Add { new, executorid } => {
                 let id = match executorid.or_else(|| variable("COLONIES_EXECUTOR_ID")) {
@@ -213,7 +223,9 @@ impl ExecutorArgs {
                     (all || item.state != UNREGISTERED)
                         && kind.as_ref().is_none_or(|kind| *kind == item.executortype)
                         && location.as_ref().is_none_or(|location| *location == item.locationname)
-                        && filter.as_ref().is_none_or(|filter| item.executorname.contains(filter))
+                        && filter.as_ref().is_none_or(|filter| {
+                            [&item.executorname, &item.executortype].iter().any(|text| text.to_lowercase().contains(&filter.to_lowercase()))
+                        })
                 });
                 if full && !session.json {
                     return executors
@@ -262,7 +274,7 @@ impl ExecutorArgs {
                 let key = session.key(None, Signer::Member)?;
                 let message = json!({ "colonyname": colony_name(None)?, "executorid": executorid });
                 session.send("changeexecutoridmsg", &key, message).await?;
-                info!(ExecutorID = executorid, "Changed executor Id");
+                report!("Changed executor Id", ColonyName = colony, ExecutorId = executorid);
                 Ok(())
             }
         }
@@ -320,13 +332,13 @@ enum FunctionCommand {
         #[arg(long)]
         func: String,
         /// Comma-separated arguments.
-        #[arg(long, value_delimiter = ',')]
+        #[arg(long)]
         args: Vec<String>,
         /// Comma-separated keyword arguments, as NAME:VALUE.
-        #[arg(long, value_delimiter = ',')]
+        #[arg(long)]
         kwargs: Vec<String>,
         /// Comma-separated environment variables, as NAME=VALUE.
-        #[arg(long, value_delimiter = ',')]
+        #[arg(long)]
         env: Vec<String>,
         /// Type of the executors that may run the function.
         #[arg(long)]
@@ -385,7 +397,7 @@ fn parse_pairs(items: &[String], separator: char, flag: &str) -> anyhow::Result<
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
         None => bail!("--{flag}: {text:?} does not have the form NAME{separator}VALUE"),
     };
-    items.iter().map(pair).collect()
+    split_list(items).iter().map(pair).collect()
 }
 
 /// Resolves an executor ID to its name, because specifications refer to executors by name. Scripts also pass
@@ -425,7 +437,7 @@ impl FunctionArgs {
                 let targettype = targettype.or_else(|| variable("COLONIES_EXECUTOR_TYPE"));
                 let mut spec = FunctionSpec {
                     funcname: func,
-                    args: args.into_iter().map(Value::String).collect(),
+                    args: split_list(&args).into_iter().map(Value::String).collect(),
                     env: parse_pairs(&env, '=', "env")?,
                     maxwaittime,
                     maxexectime,
@@ -433,7 +445,9 @@ impl FunctionArgs {
                     ..FunctionSpec::default()
                 };
                 for (name, value) in parse_pairs(&kwargs, ':', "kwargs")? {
-                    spec.kwargs.insert(name, value.into());
+                    // Container executors take this one as a list.
+                    let value = if name == "args" { value.split(',').collect() } else { Value::from(value) };
+                    spec.kwargs.insert(name, value);
                 }
                 spec.conditions.executortype =
                     targettype.context("no executor type specified; set --targettype")?;
@@ -456,13 +470,13 @@ impl FunctionArgs {
                     json!({ "executorname": name, "colonyname": colony_name(None)?, "funcname": func });
                 let added: objects::Function =
                     session.create("addfunctionmsg", &key, json!({ "fun": function })).await?;
-                info!(FunctionID = added.functionid, "Function registered");
+                report!("Function added", ColonyName = added.colonyname, ExecutorName = name, FuncName = func, FunctionID = added.functionid);
                 Ok(())
             }
             FunctionCommand::Remove { functionid } => {
                 let key = session.key(None, Signer::Member)?;
                 session.send("removefunctionmsg", &key, json!({ "functionid": functionid })).await?;
-                info!(FunctionID = functionid, "Function removed");
+                report!("Function removed", ColonyName = colony_name(None).unwrap_or_default(), FunctionId = functionid);
                 Ok(())
             }
             FunctionCommand::Ls => {
@@ -507,7 +521,7 @@ async fn submit(
     }
     let process: objects::Process =
         session.request("submitfuncspecmsg", &key, json!({ "spec": spec })).await?;
-    info!(ProcessId = process.processid, "Process submitted");
+    report!("Process submitted", ProcessId = process.processid);
     if submit_options.follow {
         follow(session, &key, &process.processid, 0).await?;
     }

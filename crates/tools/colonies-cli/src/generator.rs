@@ -8,15 +8,18 @@ use quorate_colonies_client::session::{
 };
 use quorate_colonies_wire::objects;
 use serde_json::json;
-use tracing::info;
 
 use super::workflow::read_workflow;
+use crate::console::report;
 
 /// Manage generators, which start a workflow once enough arguments have been packed.
 #[derive(Debug, Args)]
 pub struct GeneratorArgs {
     #[command(flatten)]
     server_args: ServerAddressArgs,
+    /// Ignored, as in Colonies: a colony is selected by its name.
+    #[arg(long = "colonyid", global = true, hide = true)]
+    _colony_id: Option<String>,
     /// Private key to sign with; overrides the environment.
     #[arg(long, global = true)]
     prvkey: Option<String>,
@@ -84,13 +87,13 @@ impl GeneratorArgs {
                 };
                 let added: objects::Generator =
                     session.create("addgeneratormsg", &key, json!({ "generator": new })).await?;
-                info!(GeneratorID = added.generatorid, "Generator added");
+                report!("Generator added", GeneratorID = added.generatorid, GeneratorName = added.name, Timeout = timeout, Trigger = trigger);
                 Ok(())
             }
             Command::Pack { generator, arg } => {
                 let message = json!({ "generatorid": generator.generatorid, "arg": arg });
                 session.send("packgeneratormsg", &key, message).await?;
-                info!(GeneratorID = generator.generatorid, "Packing arg to generator");
+                report!("Packing arg to generator", Arg = arg, GeneratorID = generator.generatorid);
                 Ok(())
             }
             Command::Ls { count } => {
@@ -120,7 +123,7 @@ impl GeneratorArgs {
                 session
                     .send("removegeneratormsg", &key, json!({ "generatorid": generator.generatorid }))
                     .await?;
-                info!(GeneratorID = generator.generatorid, "Generator removed");
+                report!("Removing generator", GeneratorID = generator.generatorid);
                 Ok(())
             }
         }

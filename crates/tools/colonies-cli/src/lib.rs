@@ -1,8 +1,8 @@
 //! `quorate colonies`, also run when the binary is invoked as `colonies`: the Colonies server and client
 //! commands.
 //!
-//! Commands and flags match the Colonies CLI. Status messages go to standard error in the form
-//! `INFO[0000] ...`. Requested data goes to standard output as tables, or as JSON with `--json`.
+//! Commands and flags match the Colonies CLI. Status messages go to standard error in its format.
+//! Requested data goes to standard output as tables, or as JSON with `--json`.
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +10,7 @@ mod blueprint;
 mod channel;
 mod cluster;
 mod colony;
+mod console;
 mod cron;
 mod demo;
 mod executor;
@@ -104,8 +105,12 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
     match run(command, &options) {
         Ok(status) => status,
-        Err(error) => {
+        Err(error) if is_server => {
             error!("{}", print::error_chain(&error));
+            ExitCode::FAILURE
+        }
+        Err(error) => {
+            console::write_status("error", &print::error_chain(&error), Vec::new());
             ExitCode::FAILURE
         }
     }

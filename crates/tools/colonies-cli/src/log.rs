@@ -8,6 +8,7 @@ use quorate_colonies_wire::objects;
 use serde_json::{Value, json};
 
 use super::process::{LOGS_MAX, POLL_INTERVAL, ProcessIdArgs, follow};
+use crate::console::report;
 
 /// Read, write and search executor logs.
 #[derive(Debug, Args)]
@@ -20,7 +21,7 @@ pub struct LogArgs {
 
 #[derive(Debug, Subcommand)]
 enum LogCommand {
-    /// Append a line to the log of a process that is assigned to this key's executor.
+    /// Append a message to the log of a process that is assigned to this key's executor.
     Add {
         #[command(flatten)]
         target: ProcessIdArgs,
@@ -46,7 +47,8 @@ enum LogCommand {
         #[arg(long)]
         follow: bool,
         /// Show the newest entries; this is the default without --first or --since.
-        #[arg(short, long, conflicts_with = "first")]
+        #[arg(short, long, default_value_t = true, default_missing_value = "true", num_args = 0..=1)]
+        #[arg(require_equals = true, action = clap::ArgAction::Set)]
         latest: bool,
         /// Show the oldest entries.
         #[arg(short, long)]
@@ -61,7 +63,7 @@ enum LogCommand {
         #[arg(short, long, default_value_t = 1)]
         days: u32,
         /// Maximum number of matches.
-        #[arg(long, default_value_t = 20)]
+        #[arg(long, default_value_t = 10)]
         count: usize,
         /// Show the entries around each match.
         #[arg(long)]
@@ -77,7 +79,7 @@ impl LogArgs {
         let session = ClientSession::new(&self.server_args, options)?;
         match self.command {
             LogCommand::Add { target, msg } => {
-                target.send(&session, "addlogmsg", json!({ "message": msg }), "log entry added").await
+                target.send(&session, "addlogmsg", json!({ "message": msg }), "Adding log").await
             }
             LogCommand::Get { processid, executorname, .. }
                 if processid.is_empty() && executorname.is_empty() =>
@@ -96,7 +98,7 @@ impl LogArgs {
             },
             LogCommand::Get { processid, executorname, since, count, latest, first, .. } => {
                 let mut message = json!({ "processid": processid, "executorname": executorname, "since": since, "count": count });
-                message["latest"] = json!(latest || (!first && since == 0));
+                message["latest"] = json!(latest && !first && since == 0);
                 print_logs(&session, &fetch_logs(&session, "getlogsmsg", message).await?)
             }
             LogCommand::Search { text, days, count, print, seconds } => {
@@ -107,15 +109,15 @@ impl LogArgs {
                 )
                 .await?;
                 if !print {
-                    return print_logs(&session, &matches);
+                    return print_matches(&session, &matches);
                 }
                 let mut around = Vec::new();
-                for log in matches {
+                for log in &matches {
                     let since = log.timestamp.saturating_sub(u64::from(seconds) * 1_000_000_000 + 1);
                     let (field, id) = if log.processid.is_empty() {
-                        ("executorname", log.executorname)
+                        ("executorname", &log.executorname)
                     } else {
-                        ("processid", log.processid)
+                        ("processid", &log.processid)
                     };
                     let message = json!({ field: id, "since": since, "count": count });
                     around.push(fetch_logs(&session, "getlogsmsg", message).await?);
@@ -123,7 +125,10 @@ impl LogArgs {
                 if session.json {
                     return session.print_object(&around);
                 }
-                around.iter().try_for_each(|logs| print_logs(&session, logs))
+                matches.iter().zip(&around).try_for_each(|(log, logs)| {
+                    print_matches(&session, std::slice::from_ref(log))?;
+                    print_logs(&session, logs)
+                })
             }
         }
     }
@@ -138,8 +143,18 @@ async fn fetch_logs(
     session.request(kind, &session.key(None, Signer::Member)?, message).await
 }
 
+/// Prints the messages with nothing between them, because they are chunks of a job's output rather than lines.
 fn print_logs(session: &ClientSession, logs: &[objects::Log]) -> anyhow::Result<()> {
-    session.print_rows(logs, &["TIME", "EXECUTOR", "MESSAGE"], |log| {
-        vec![quorate_colonies_wire::format_time(log.timestamp), log.executorname.clone(), log.message.clone()]
+    session.print_json_or_text(&logs, logs.iter().map(|log| log.message.as_str()).collect::<String>())
+}
+
+fn print_matches(session: &ClientSession, logs: &[objects::Log]) -> anyhow::Result<()> {
+    if logs.is_empty() && !session.json {
+        report!("No logs found");
+        return Ok(());
+    }
+    session.print_rows(logs, &["TIME", "EXECUTOR", "PROCESSID", "MESSAGE"], |log| {
+        let time = quorate_colonies_wire::format_time(log.timestamp);
+        vec![time, log.executorname.clone(), log.processid.clone(), log.message.trim().to_owned()]
     })
 }

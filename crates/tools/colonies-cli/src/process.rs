@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use quorate_colonies_client::client::ColoniesServerError;
 use quorate_colonies_client::session::{
     ClientSession, GlobalOptions, ServerAddressArgs, Signer, colony_name, state_text,
 };
 use quorate_colonies_wire::PrivateKey;
 use quorate_colonies_wire::objects::{self, state};
 use serde_json::{Value, json};
-use tracing::info;
 
 use super::security::key_id;
+use crate::console::{Confirmation, report, split_list, write_status};
 
 /// The interval at which a process is polled while waiting for it.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,10 +40,10 @@ struct ProcessFilter {
     #[arg(short, long)]
     ids: bool,
     /// List only processes for this executor type.
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", conflicts_with_all = ["label", "initiator"])]
     executortype: String,
     /// List only processes with this label.
-    #[arg(long, default_value = "")]
+    #[arg(long, default_value = "", conflicts_with = "initiator")]
     label: String,
     /// List only processes submitted by the user or executor with this name.
     #[arg(long, default_value = "")]
@@ -98,24 +99,11 @@ enum Command {
     /// Remove a process.
     Remove(ProcessIdArgs),
     /// Remove all processes, or all processes in one state.
-    Removeall {
-        /// Remove only waiting processes.
-        #[arg(long)]
-        waiting: bool,
-        /// Remove only successful processes.
-        #[arg(long)]
-        successful: bool,
-        /// Remove only failed processes.
-        #[arg(long)]
-        failed: bool,
-        /// Remove only cancelled processes.
-        #[arg(long)]
-        cancelled: bool,
-    },
+    Removeall(StateSelection),
     /// Request a process assignment, as an executor does.
     Assign {
         /// Number of seconds to wait for a process.
-        #[arg(long, default_value_t = 10, allow_negative_numbers = true)]
+        #[arg(long, default_value_t = 100, allow_negative_numbers = true)]
         timeout: i64,
         /// Private key to sign with; overrides the environment.
         #[arg(long)]
@@ -126,7 +114,7 @@ enum Command {
         #[command(flatten)]
         assigned: AssignedProcessArgs,
         /// Comma-separated output values.
-        #[arg(long, value_delimiter = ',')]
+        #[arg(long)]
         out: Vec<String>,
     },
     /// Close a process as failed.
@@ -134,7 +122,7 @@ enum Command {
         #[command(flatten)]
         assigned: AssignedProcessArgs,
         /// Comma-separated error messages.
-        #[arg(long, value_delimiter = ',')]
+        #[arg(long)]
         errors: Vec<String>,
     },
     /// Pause process assignments.
@@ -173,58 +161,95 @@ impl ProcessArgs {
                 }
             }
             Command::Cancel(target) => {
-                target.send(&session, "cancelprocessmsg", json!({}), "cancelled").await
+                target.send(&session, "cancelprocessmsg", json!({}), "Process cancelled").await
             }
-            Command::Remove(target) => target.send(&session, "removeprocessmsg", json!({}), "removed").await,
-            Command::Removeall { waiting, successful, failed, cancelled } => {
-                let state = selected_state(waiting, successful, failed, cancelled)?;
+            Command::Remove(target) => target.send(&session, "removeprocessmsg", json!({}), "Process removed").await,
+            Command::Removeall(selection) => {
                 let key = session.key(None, Signer::Colony)?;
-                let message = json!({ "colonyname": colony_name(None)?, "state": state });
-                session.send("removeallprocessesmsg", &key, message).await?;
-                info!("Processes removed");
-                Ok(())
+                selection.remove(&session, &key, "removeallprocessesmsg", "processes").await
             }
             Command::Assign { timeout, prvkey } => {
-                let key = session.key(prvkey.as_deref(), Signer::Member)?;
-                let message = json!({ "colonyname": colony_name(None)?, "timeout": timeout });
-                let process: objects::Process = session.create("assignprocessmsg", &key, message).await?;
-                info!(ProcessId = process.processid, "Assigned process");
-                Ok(())
+                assign(&session, &session.key(prvkey.as_deref(), Signer::Member)?, timeout).await
             }
             Command::Close { assigned, out } => {
                 let target = assigned.resolve(&session).await?;
                 target
-                    .send(&session, "closesuccessfulmsg", json!({ "out": out }), "closed as successful")
+                    .send(&session, "closesuccessfulmsg", json!({ "out": split_list(&out) }), "Process closed as successful")
                     .await
             }
             Command::Fail { assigned, errors } => {
                 let target = assigned.resolve(&session).await?;
-                target.send(&session, "closefailedmsg", json!({ "errors": errors }), "closed as failed").await
+                let errors = if errors.is_empty() { vec!["No errors specified".to_owned()] } else { split_list(&errors) };
+                target.send(&session, "closefailedmsg", json!({ "errors": errors }), "Process closed as failed").await
             }
             Command::Pause(args) => args.set_paused(&session, true).await,
             Command::Resume(args) => args.set_paused(&session, false).await,
             Command::Status(args) => {
                 let key = session.key(args.prvkey.as_deref(), Signer::Member)?;
-                let message = json!({ "colonyname": colony_name(args.colonyname.as_deref())? });
-                session.print_object(&session.request::<Value>("getpausestatusmsg", &key, message).await?)
+                let colony = colony_name(args.colonyname.as_deref())?;
+                let status: Value = session.create("getpausestatusmsg", &key, json!({ "colonyname": colony })).await?;
+                let state = if status["ispaused"] == true { "PAUSED" } else { "ACTIVE" };
+                report!(format!("Colony process assignments are {state}"), Colony = colony);
+                Ok(())
             }
         }
     }
 }
 
-/// Returns the state selected by the flags, or `state::ANY` if none is set. Fails if more than one is set.
-pub fn selected_state(waiting: bool, successful: bool, failed: bool, cancelled: bool) -> anyhow::Result<i64> {
-    let flags = [
-        (waiting, state::WAITING),
-        (successful, state::SUCCESS),
-        (failed, state::FAILED),
-        (cancelled, state::CANCELLED),
-    ];
-    let mut selected = flags.iter().filter(|(selected, _)| *selected).map(|(_, state)| *state);
-    match (selected.next(), selected.next()) {
-        (None, _) => Ok(state::ANY),
-        (Some(state), None) => Ok(state),
-        (Some(_), Some(_)) => bail!("specify at most one state; omit it to select all states"),
+async fn assign(session: &ClientSession, key: &PrivateKey, timeout: i64) -> anyhow::Result<()> {
+    let message = json!({ "colonyname": colony_name(None)?, "timeout": timeout });
+    let is_idle = |error: &anyhow::Error| error.downcast_ref::<ColoniesServerError>().is_some_and(|error| error.status == 404);
+    match session.create::<objects::Process>("assignprocessmsg", key, message).await {
+        Ok(process) => report!("Assigned process to executor", ProcessId = process.processid, ExecutorId = key_id(key)),
+        // An empty queue is no failure, unless the caller expects a process on standard output.
+        Err(error) if is_idle(&error) && !session.json => write_status("warning", &error.to_string(), Vec::new()),
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+/// Selects the processes or workflows to remove. Without a flag, all are selected.
+#[derive(Debug, Args)]
+pub(super) struct StateSelection {
+    /// Remove only the waiting ones.
+    #[arg(long, group = "state")]
+    waiting: bool,
+    /// Remove only the successful ones.
+    #[arg(long, group = "state")]
+    successful: bool,
+    /// Remove only the failed ones.
+    #[arg(long, group = "state")]
+    failed: bool,
+    /// Remove only the cancelled ones.
+    #[arg(long, group = "state")]
+    cancelled: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+impl StateSelection {
+    /// Sends the message `kind` after a confirmation. `objects` names what it removes.
+    pub(super) async fn remove(
+        self,
+        session: &ClientSession,
+        key: &PrivateKey,
+        kind: &str,
+        objects: &str,
+    ) -> anyhow::Result<()> {
+        let (state, adjective) = match () {
+            () if self.waiting => (state::WAITING, "waiting "),
+            () if self.successful => (state::SUCCESS, "successful "),
+            () if self.failed => (state::FAILED, "failed "),
+            () if self.cancelled => (state::CANCELLED, "cancelled "),
+            () => (state::ANY, ""),
+        };
+        let colony = colony_name(None)?;
+        let selected = format!("all {adjective}{objects} in colony <{colony}>");
+        if self.confirmation.confirms_removal(&selected)? {
+            session.send(kind, key, json!({ "colonyname": colony, "state": state })).await?;
+            report!(format!("Removing {selected}"), ColonyName = colony);
+        }
+        Ok(())
     }
 }
 
@@ -232,8 +257,10 @@ impl AssignmentArgs {
     async fn set_paused(self, session: &ClientSession, paused: bool) -> anyhow::Result<()> {
         let key = session.key(self.prvkey.as_deref(), Signer::Colony)?;
         let kind = if paused { "pauseassignmentsmsg" } else { "resumeassignmentsmsg" };
-        session.send(kind, &key, json!({ "colonyname": colony_name(self.colonyname.as_deref())? })).await?;
-        info!("{}", if paused { "Assignments paused" } else { "Assignments resumed" });
+        let colony = colony_name(self.colonyname.as_deref())?;
+        session.send(kind, &key, json!({ "colonyname": colony })).await?;
+        let change = if paused { "paused" } else { "resumed" };
+        report!(format!("Colony process assignments have been {change}"), Colony = colony);
         Ok(())
     }
 }
@@ -270,12 +297,12 @@ impl ProcessIdArgs {
         session: &ClientSession,
         kind: &str,
         mut message: Value,
-        action: &str,
+        status: &str,
     ) -> anyhow::Result<()> {
         let key = self.key(session)?;
         message["processid"] = self.processid.clone().into();
         session.send(kind, &key, message).await?;
-        info!(ProcessId = self.processid, "Process {action}");
+        report!(status, ProcessId = self.processid);
         Ok(())
     }
 }
@@ -291,6 +318,10 @@ async fn list(session: &ClientSession, filter: ProcessFilter, state: i64) -> any
         "initiator": filter.initiator,
     });
     let processes: Vec<objects::Process> = session.request("getprocessesmsg", &key, message).await?;
+    if processes.is_empty() && !session.json {
+        report!(format!("No {} processes found", state_text(state).to_lowercase()), ColonyName = colony_name(None)?);
+        return Ok(());
+    }
     if filter.ids {
         let ids: Vec<&str> = processes.iter().map(|process| process.processid.as_str()).collect();
         return session.print_json_or_text(&ids, ids.iter().map(|id| format!("{id}\n")).collect::<String>());
@@ -341,7 +372,7 @@ pub async fn wait_until_finished(
         match process.state {
             state::WAITING | state::RUNNING => tokio::time::sleep(POLL_INTERVAL).await,
             state::SUCCESS => {
-                info!(ProcessId = id, "Process finished successfully");
+                report!("Process finished successfully", ProcessId = id);
                 return if output {
                     print_output(session, &process)
                 } else {
@@ -349,7 +380,7 @@ pub async fn wait_until_finished(
                 };
             }
             other => {
-                bail!("process {id} {}: {}", state_text(other).to_lowercase(), process.errors.join("; "))
+                bail!("Process {} ({id}): {}", state_text(other).to_lowercase(), process.errors.join("; "))
             }
         }
     }
@@ -414,16 +445,15 @@ impl AttributeArgs {
             AttributeCommand::Add { target, key, value } => {
                 let attribute = json!({
                     "targetid": target.processid,
+                    "targetcolonyname": colony_name(None).unwrap_or_default(),
                     "attributetype": objects::attribute_type::OUT,
                     "key": key,
                     "value": value,
                 });
                 let message = json!({ "attribute": attribute });
-                session.print_object(
-                    &session
-                        .request::<objects::Attribute>("addattributemsg", &target.key(&session)?, message)
-                        .await?,
-                )
+                let added: objects::Attribute = session.create("addattributemsg", &target.key(&session)?, message).await?;
+                report!("Attribute added", AttributeID = added.attributeid);
+                Ok(())
             }
             AttributeCommand::Get { attributeid } => {
                 let key = session.key(None, Signer::Member)?;

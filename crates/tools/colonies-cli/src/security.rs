@@ -1,11 +1,17 @@
 //! The `security`, `database` and `config` commands.
 
+use std::fs::File;
+use std::io::{stderr, stdout};
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::unix::fs::MetadataExt as _;
+
 use clap::{Args, Subcommand};
 use quorate_colonies_client::session::{GlobalOptions, print_json_or_text, variable};
 use quorate_colonies_wire::{KeyError, PrivateKey};
 use quorate_command::table::TextTable;
 use serde_json::json;
-use tracing::info;
+
+use crate::console::report;
 
 /// Generate keys and show their IDs.
 #[derive(Debug, Subcommand)]
@@ -25,22 +31,37 @@ pub fn key_id(key: &PrivateKey) -> String {
     hex::encode(key.identity())
 }
 
+/// Prints a result that a status line has already shown, unless both go to the same place. Scripts for
+/// Colonies redirect standard error there, and expect nothing but the status line.
+fn print_unless_duplicate(text: &str) -> anyhow::Result<()> {
+    let identify = |stream: BorrowedFd<'_>| {
+        let metadata = File::from(stream.try_clone_to_owned().ok()?).metadata().ok()?;
+        Some((metadata.dev(), metadata.ino()))
+    };
+    let is_same = identify(stdout().as_fd()).is_some_and(|output| Some(output) == identify(stderr().as_fd()));
+    if is_same { Ok(()) } else { quorate_command::print::write(text.as_bytes()) }
+}
+
 impl SecurityCommand {
     pub fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         match self {
             Self::Generate => {
                 let key = PrivateKey::generate()?;
                 let (prvkey, id) = (key.reveal(), key_id(&key));
-                print_json_or_text(
-                    options.json,
-                    &json!({ "prvkey": prvkey, "id": id }),
-                    format!("PrvKey {prvkey}\nId     {id}\n"),
-                )
+                if options.json {
+                    return print_json_or_text(true, &json!({ "prvkey": prvkey, "id": id }), "");
+                }
+                report!("Generated new private key", Id = id, PrvKey = prvkey);
+                print_unless_duplicate(&format!("PrvKey {prvkey}\nId     {id}\n"))
             }
             Self::Id { prvkey } => {
                 let key: PrivateKey =
                     prvkey.parse().map_err(|error: KeyError| anyhow::anyhow!("--prvkey: {error}"))?;
-                print_json_or_text(options.json, &json!({ "id": key_id(&key) }), key_id(&key) + "\n")
+                if options.json {
+                    return print_json_or_text(true, &json!({ "id": key_id(&key) }), "");
+                }
+                report!("Corresponding Id for the given private key", Id = key_id(&key));
+                print_unless_duplicate(&(key_id(&key) + "\n"))
             }
         }
     }
@@ -76,7 +97,7 @@ impl DatabaseCommand {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Create(_) => {
-                info!(
+                report!(
                     "no database is needed: the servers store all data themselves and initialize it on \
                      first start"
                 );

@@ -10,15 +10,18 @@ use quorate_colonies_client::session::{
 use quorate_colonies_wire::normalize_json;
 use quorate_colonies_wire::objects::{self, WorkflowSpec, state};
 use serde_json::{Value, json};
-use tracing::info;
 
-use super::process::selected_state;
+use super::process::StateSelection;
+use crate::console::report;
 
 /// Manage workflows: graphs of processes that depend on each other.
 #[derive(Debug, Args)]
 pub struct WorkflowArgs {
     #[command(flatten)]
     server_args: ServerAddressArgs,
+    /// Ignored, as in Colonies: a colony is selected by its name.
+    #[arg(long = "colonyid", global = true, hide = true)]
+    _colony_id: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -78,18 +81,8 @@ enum Command {
         /// The colony owner's private key.
         #[arg(long)]
         prvkey: Option<String>,
-        /// Remove only waiting workflows.
-        #[arg(long)]
-        waiting: bool,
-        /// Remove only successful workflows.
-        #[arg(long)]
-        successful: bool,
-        /// Remove only failed workflows.
-        #[arg(long)]
-        failed: bool,
-        /// Remove only cancelled workflows.
-        #[arg(long)]
-        cancelled: bool,
+        #[command(flatten)]
+        selection: StateSelection,
     },
 }
 
@@ -120,7 +113,7 @@ impl WorkflowArgs {
                 let message = json!({ "spec": read_workflow(&spec)? });
                 let mut graph: objects::ProcessGraph =
                     session.request("submitworkflowspecmsg", &key, message).await?;
-                info!(WorkflowID = graph.processgraphid, "Workflow submitted");
+                report!("Workflow submitted", ColonyName = graph.colonyname, WorkflowID = graph.processgraphid);
                 while wait && graph.state < state::SUCCESS {
                     tokio::time::sleep(std::time::Duration::from_millis(250)).await;
                     graph = get(&session, &key, &graph.processgraphid).await?;
@@ -146,7 +139,7 @@ impl WorkflowArgs {
                     let node = graph.nodes.iter().find(|node| node.id == *id);
                     node.map(|node| node.data.label.clone()).unwrap_or_default()
                 };
-                info!(State = state_text(graph.state), Submitted = graph.submissiontime, "Workflow");
+                report!("Workflow", State = state_text(graph.state), Submitted = graph.submissiontime);
                 let mut processes: Vec<objects::Process> = Vec::new();
                 for id in &graph.processids {
                     processes.push(session.request("getprocessmsg", &key, json!({ "processid": id })).await?);
@@ -167,13 +160,9 @@ impl WorkflowArgs {
             }
             Command::Cancel(target) => send(&session, target, "cancelprocessgraphmsg", "cancelled").await,
             Command::Remove(target) => send(&session, target, "removeprocessgraphmsg", "removed").await,
-            Command::Removeall { prvkey, waiting, successful, failed, cancelled } => {
-                let state = selected_state(waiting, successful, failed, cancelled)?;
+            Command::Removeall { prvkey, selection } => {
                 let key = session.key(prvkey.as_deref(), Signer::Colony)?;
-                let message = json!({ "colonyname": colony_name(None)?, "state": state });
-                session.send("removeallprocessgraphsmsg", &key, message).await?;
-                info!("Workflows removed");
-                Ok(())
+                selection.remove(&session, &key, "removeallprocessgraphsmsg", "workflows").await
             }
         }
     }
@@ -195,7 +184,7 @@ async fn send(
 ) -> anyhow::Result<()> {
     let key = session.key(target.prvkey.as_deref(), Signer::Member)?;
     session.send(kind, &key, json!({ "processgraphid": target.workflowid })).await?;
-    info!(WorkflowID = target.workflowid, "Workflow {action}");
+    report!(format!("Workflow {action}"), WorkflowID = target.workflowid);
     Ok(())
 }
 
@@ -203,6 +192,10 @@ async fn list(session: &ClientSession, filter: WorkflowFilter, state: i64) -> an
     let key = session.key(filter.prvkey.as_deref(), Signer::Member)?;
     let message: Value = json!({ "colonyname": colony_name(None)?, "count": filter.count, "state": state });
     let graphs: Vec<objects::ProcessGraph> = session.request("getprocessgraphsmsg", &key, message).await?;
+    if graphs.is_empty() && !session.json {
+        report!(format!("No {} workflows found", state_text(state).to_lowercase()));
+        return Ok(());
+    }
     session.print_rows(&graphs, &["WORKFLOWID", "PROCESSES", "INITIATOR", "SUBMITTED", "ENDED"], |target| {
         vec![
             target.processgraphid.clone(),

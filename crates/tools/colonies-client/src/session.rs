@@ -105,7 +105,7 @@ impl ClientSession {
     pub fn new(server_args: &ServerAddressArgs, options: &GlobalOptions) -> anyhow::Result<Self> {
         let port = match server_args.port.filter(|port| *port >= 0) {
             Some(port) => Some(port.to_string()),
-            None => first_variable(&["COLONIES_SERVER_PORT", "COLONIES_SERVER_HTTP_PORT"]),
+            None => first_variable(&["COLONIES_SERVER_HTTP_PORT", "COLONIES_SERVER_PORT"]),
         };
         let port = port
             .map(|text| text.parse().with_context(|| format!("{text:?} is not a valid port")))
@@ -201,11 +201,11 @@ impl ClientSession {
         print_json_or_text(self.json, object, text)
     }
 
-    /// Prints a batch of followed log entries, one per line.
-    pub fn print_logs(&self, entries: &[Log], line: impl Fn(&Log) -> String) -> anyhow::Result<()> {
+    /// Prints a batch of followed log entries as `text` formats them, or as one JSON object per line.
+    pub fn print_logs(&self, entries: &[Log], text: impl Fn(&Log) -> String) -> anyhow::Result<()> {
         entries.iter().try_for_each(|log| {
-            let line = if self.json { serde_json::to_string(log)? } else { line(log) };
-            write(format!("{line}\n").as_bytes())
+            let text = if self.json { serde_json::to_string(log)? + "\n" } else { text(log) };
+            write(text.as_bytes())
         })
     }
 }

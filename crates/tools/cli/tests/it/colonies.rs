@@ -262,6 +262,72 @@ fn commands_print_json_and_a_failed_create_keeps_the_key_file() {
 }
 
 #[test]
+fn commands_ask_before_removing_and_print_what_scripts_expect() {
+    let (_guard, dir) = scratch();
+    let colony_env = DevColony::start_server(&dir, &[]);
+    let owner = [("COLONIES_COLONY_PRVKEY", colony_env.variable("COLONIES_PRVKEY"))];
+    let submitted = colony_env.run("function exec --func f --targettype cli --kwargs args:x", &[]).stderr;
+    let submitted = String::from_utf8_lossy(&submitted);
+    let (_, id) = submitted.trim().split_once(r#" level=info msg="Process submitted" ProcessId="#).expect(&submitted);
+    assert_eq!(colony_env.run_json("process assign")["spec"]["kwargs"], json!({ "args": ["x"] }));
+    for chunk in ["one\n", "tw", "o\n"] {
+        colony_env.call_json(&json!({ "msgtype": "addlogmsg", "processid": id, "message": chunk }));
+    }
+    assert!(colony_env.run("process close", &[]).status.success());
+    for line in [format!("log get -p {id}"), format!("log get -p {id} --follow")] {
+        assert_eq!(colony_env.run(&line, &[]).stdout, b"one\ntwo\n", "{line}");
+    }
+    for line in ["process removeall", "workflow removeall", "fs snapshot removeall", "user remove --name u"] {
+        colony_env.assert_rejected(line, &owner, "pass --yes");
+    }
+    assert_eq!(colony_env.run_json("process pss --ids"), json!([id]));
+    assert!(colony_env.run("process removeall --yes", &owner).status.success());
+    assert_eq!(colony_env.run_json("process pss --ids"), json!([]));
+    assert_eq!(colony_env.run("log get -e e", &[]).stdout, b"one\ntwo\n", "logs outlive their process");
+}
+
+#[test]
+fn command_over_the_work_budget_is_rejected_and_changes_nothing() {
+    let (_guard, dir) = scratch();
+    let colony_env = DevColony::start_server(&dir, &[]);
+    // Each name takes three rows, so 170 such processes exceed the 500,000 rows that a command may write.
+    let names: Vec<String> = (0..1000).map(|index| index.to_string()).collect();
+    let conditions = json!({ "colonyname": "c", "cpu": "1m", "executornames": names });
+    let import = |count: usize| {
+        let record = |index: usize| {
+            let process = json!({ "processid": format!("{index:064x}"), "spec": { "conditions": conditions } });
+            json!({ "process": { "process": process, "executorname": "" } })
+        };
+        let records: Vec<Value> = (1..=count).map(record).collect();
+        colony_env.call(&json!({ "msgtype": "importmsg", "source": "s", "records": records }))
+    };
+    let state = || {
+        let statistics = colony_env.call_json(&json!({ "msgtype": "getcolonystatsmsg", "colonyname": "c" }));
+        let progress = colony_env.call_json(&json!({ "msgtype": "getimportmsg" }));
+        [statistics["waitingprocesses"].clone(), progress["done"].clone()]
+    };
+    let (status, reason) = import(170);
+    assert!(status == 422 && reason.contains("500000") && reason.contains("rows"), "{status} {reason}");
+    assert_eq!(state(), [0, 0]);
+    assert_eq!((import(2).0, state()), (200, [json!(2), json!(2)]));
+}
+
+#[test]
+fn chart_hook_cannot_remove_the_data_with_the_packaged_rm() {
+    let (_guard, dir) = scratch();
+    let rm = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../packaging/colonies/rm");
+    // The trace shows whether the real rm runs.
+    let trace = |target: &Path| {
+        let output = Command::new("sh").arg("-x").arg(&rm).arg("-rf").arg(target).output().expect("sh runs");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("exec /bin/rm")
+    };
+    assert!(trace(&dir.join("other")));
+    // A broken wrapper must not cost this machine a real directory.
+    assert!(Path::new("/var/run/etcd").exists() || !trace(Path::new("/var/run/etcd")));
+}
+
+#[test]
 fn command_fails_over_from_a_frozen_server() {
     let (_guard, dir) = scratch();
     let (colony_env, frozen) =

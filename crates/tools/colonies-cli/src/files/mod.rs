@@ -13,11 +13,11 @@ use quorate_colonies_client::session::{
 };
 use quorate_colonies_wire::objects;
 use serde_json::json;
-use tracing::info;
 
 use content::FileClient;
 use s3::S3Store;
-use sync::{SyncDirArgs, confirm, normalize_label};
+use sync::{SyncDirArgs, confirm, label_of, normalize_label};
+use crate::console::{Confirmation, report};
 
 /// Manage the files, revisions and snapshots of a colony. File content is stored in an S3-compatible object
 /// store.
@@ -98,9 +98,9 @@ enum Command {
     Label(LabelCommand),
     /// List the latest revision of each file under a label.
     Ls {
-        /// Label, such as /data.
+        /// Label, such as /data; defaults to that of the current directory.
         #[arg(short, long)]
-        label: String,
+        label: Option<String>,
     },
     /// List all revisions of a file and their storage locations.
     Info(FileSelector),
@@ -152,7 +152,7 @@ enum SnapshotCommand {
     /// Remove a snapshot.
     Remove(SnapshotSelector),
     /// Remove all snapshots.
-    Removeall,
+    Removeall(Confirmation),
 }
 
 #[derive(Debug, Args)]
@@ -178,7 +178,7 @@ impl FsArgs {
             Command::Clean { sync_dir, cleanplans } => sync_dir.clean(&files, cleanplans).await,
             Command::Get { file, dir } => {
                 files.fetch(&S3Store::from_environment()?, file.to_message()?, &dir, None).await?;
-                info!("File downloaded to {}", dir.display());
+                report!("Downloaded file", DownloadDir = dir.display());
                 Ok(())
             }
             Command::Label(LabelCommand::Remove { label, yes }) => remove_label(&files, &label, yes).await,
@@ -190,6 +190,7 @@ impl FsArgs {
                 })
             }
             Command::Ls { label } => {
+                let label = label.map_or_else(|| label_of(".".as_ref(), None), Ok)?;
                 let message = json!({ "colonyname": colony, "label": label });
                 let files: Vec<objects::FileData> = session.request("getfilesmsg", key, message).await?;
                 session.print_rows(&files, &["NAME", "SIZE", "CHECKSUM"], |item| {
@@ -218,7 +219,7 @@ impl FsArgs {
             }
             Command::Remove(file) => {
                 files.remove(configured_store()?.as_ref(), file.to_message()?).await?;
-                info!("File removed");
+                report!("Removed file (local file is not removed)");
                 Ok(())
             }
             Command::Snapshot(snapshot) => snapshot.run(&files).await,
@@ -236,7 +237,7 @@ async fn remove_label(files: &FileClient, label: &str, yes: bool) -> anyhow::Res
     for (label, file) in &all {
         files.remove(store.as_ref(), json!({ "label": label, "name": file.name })).await?;
     }
-    info!(Files = all.len(), "Label removed");
+    report!("Label removed", Files = all.len());
     Ok(())
 }
 
@@ -248,9 +249,9 @@ impl SnapshotCommand {
             Self::Create { label, snapshotname } => {
                 let message =
                     json!({ "colonyname": colony, "label": normalize_label(&label), "name": snapshotname });
-                session.print_object(
-                    &session.request::<objects::Snapshot>("createsnapshotmsg", key, message).await?,
-                )
+                let snapshot: objects::Snapshot = session.request("createsnapshotmsg", key, message).await?;
+                report!("Snapshot created", Label = snapshot.label, SnapshotName = snapshot.name);
+                session.print_object(&snapshot)
             }
             Self::Download { snapshot, dir } => {
                 let store = S3Store::from_environment()?;
@@ -261,7 +262,7 @@ impl SnapshotCommand {
                         files.fetch(&store, json!({ "fileid": id }), &dir, Some(&snapshot.label)).await;
                     fetched.with_context(|| format!("cannot download file {id} of the snapshot"))?;
                 }
-                info!(Files = snapshot.fileids.len(), "Snapshot downloaded to {}", dir.display());
+                report!("Downloaded snapshot", DownloadDir = dir.display(), Files = snapshot.fileids.len());
                 Ok(())
             }
             Self::Ls => {
@@ -282,12 +283,14 @@ impl SnapshotCommand {
             ),
             Self::Remove(item) => {
                 session.send("removesnapshotmsg", key, selector(item)).await?;
-                info!("Snapshot removed");
+                report!("Snapshot removed");
                 Ok(())
             }
-            Self::Removeall => {
-                session.send("removeallsnapshotmsg", key, json!({ "colonyname": colony })).await?;
-                info!("Snapshots removed");
+            Self::Removeall(confirmation) => {
+                if confirmation.confirms_removal(&format!("all snapshots in colony <{colony}>"))? {
+                    session.send("removeallsnapshotmsg", key, json!({ "colonyname": colony })).await?;
+                    report!("All snapshots removed");
+                }
                 Ok(())
             }
         }

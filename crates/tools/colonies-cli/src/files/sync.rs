@@ -11,10 +11,10 @@ use quorate_colonies_client::session::read_json;
 use quorate_colonies_wire::objects::FileData;
 use serde::Serialize;
 use serde_json::json;
-use tracing::info;
 
 use super::content::{FileClient, PARTIAL_PREFIX, checksum, download, relative};
 use super::s3::S3Store;
+use crate::console::report;
 
 /// The name of the file that records a directory's label.
 const LABEL_FILE: &str = ".cfs";
@@ -52,6 +52,13 @@ struct SyncAction {
 /// Normalizes a label to its stored form, with a leading slash and no trailing slash.
 pub fn normalize_label(label: &str) -> String {
     format!("/{}", label.trim_matches('/'))
+}
+
+/// Returns the given label, or else the one with which `dir` was last synchronized.
+pub fn label_of(dir: &std::path::Path, given: Option<String>) -> anyhow::Result<String> {
+    let recorded = || Some(read_json(&dir.join(LABEL_FILE)).ok()?["label"].as_str()?.to_owned());
+    let label = given.or_else(recorded).filter(|label| !label.is_empty());
+    Ok(normalize_label(&label.context("the directory has never been synchronized; specify --label")?))
 }
 
 /// Asks for confirmation on the terminal, and fails unless the user agrees.
@@ -96,7 +103,7 @@ impl SyncDirArgs {
             result.with_context(|| format!("cannot {action} {}", file.display()))?;
             write_label_file(&self.dir.join(subdir), &label)?;
             if !self.quiet {
-                info!("{action} {}", file.display());
+                report!(format!("{action} {}", file.display()));
             }
         }
         Ok(())
@@ -127,7 +134,7 @@ impl SyncDirArgs {
                 }
             }
             if !self.quiet {
-                info!("remove {}", file.display());
+                report!(format!("remove {}", file.display()));
             }
         }
         Ok(())
@@ -137,7 +144,7 @@ impl SyncDirArgs {
     fn confirm_plan(&self, files: &FileClient, plan: &[SyncAction], show_plan: bool) -> anyhow::Result<bool> {
         if plan.is_empty() && !files.session.json {
             if !self.quiet {
-                info!("Nothing to do");
+                report!("Nothing to do");
             }
         } else if show_plan || self.dry || !self.yes || files.session.json {
             files.session.print_rows(plan, &["ACTION", "FILE"], |step| {
@@ -151,9 +158,7 @@ impl SyncDirArgs {
     }
 
     fn label(&self) -> anyhow::Result<String> {
-        let recorded = || Some(read_json(&self.dir.join(LABEL_FILE)).ok()?["label"].as_str()?.to_owned());
-        let label = self.label.clone().or_else(recorded).filter(|label| !label.is_empty());
-        Ok(normalize_label(&label.context("the directory has never been synchronized; specify --label")?))
+        label_of(&self.dir, self.label.clone())
     }
 
     /// Lists the files in the directory recursively. Symbolic links to files are included; links to

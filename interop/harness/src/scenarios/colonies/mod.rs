@@ -37,6 +37,11 @@ pub const SLOW: &[Scenario] = &[
         run: files::round_trip,
     },
     Scenario {
+        name: "colonies compared with the original",
+        is_available: |tools| tools.postgresql.is_some() && output(Command::new("python3").arg("-V")).is_ok(),
+        run: postgres::differential,
+    },
+    Scenario {
         name: "colonies imported",
         is_available: |tools| tools.postgresql.is_some(),
         run: postgres::migration,

@@ -1,5 +1,5 @@
-//! Colonies servers with a real PostgreSQL: history export while either side crashes, and the import of a
-//! database written by the original Colonies server.
+//! Colonies servers with a real PostgreSQL: history export while either side crashes, the import of a
+//! database written by the original Colonies server, and a comparison with that server.
 
 use std::path::Path;
 use std::process::Command;
@@ -194,7 +194,13 @@ fn read_all_data(tools: &Tools, apis: &str) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(&output(go_client(tools, apis)?.arg("show"))?)?)
 }
 
-fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> anyhow::Result<Value> {
+/// Starts the original server, and returns it with its API address.
+fn start_original(
+    tools: &Tools,
+    postgres: &Postgres<'_>,
+    owner: &str,
+    variables: &[(&str, String)],
+) -> anyhow::Result<(Process, String)> {
     let first = free_ports(4);
     let mut command = original_colonies(tools, first)?;
     command.args(["server", "start", "--initdb", "--insecure", "--etcdhost", "localhost", "--etcddatadir"]);
@@ -204,13 +210,41 @@ fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> any
     {
         command.arg(flag).arg(port.to_string());
     }
-    let mut server = Process::start(&mut command, &postgres.dir.join("theirs.log"))?;
+    let mut server = Process::start(command.envs(variables.to_vec()), &postgres.dir.join("theirs.log"))?;
     let api = format!("localhost:{first}");
     wait_until("the original server is healthy", || {
         !server.is_running() || http_get(&api, "/health").is_ok()
     })?;
+    Ok((server, api))
+}
+
+fn populate_original(tools: &Tools, postgres: &Postgres<'_>, owner: &str) -> anyhow::Result<Value> {
+    let (server, api) = start_original(tools, postgres, owner, &[])?;
     output(go_client(tools, &api)?.arg("furnish")).with_context(|| server.output())?;
     read_all_data(tools, &api)
+}
+
+/// Sends the same random calls to the original server and to Quorate, and compares the responses.
+pub fn differential(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    let variables = [
+        ("COLONIES_ALLOW_EXECUTOR_REREGISTER", "true"),
+        ("COLONIES_STALE_EXECUTOR_DURATION", "86400"),
+        ("TZ", "UTC"),
+    ]
+    .map(|(name, value)| (name, value.to_owned()));
+    let postgres = Postgres::new(tools, scratch)?;
+    let servers = ColoniesCluster::start(tools, scratch, variables.to_vec())?;
+    let (_original, api) = start_original(tools, &postgres, &servers.owner, &variables)?;
+    let mut command = Command::new("python3");
+    command.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../colonies/differential/main.py"));
+    command.args([&api, &format!("localhost:{}", servers.port(0, 0)), SERVER_KEY]);
+    command.env("PSQL", postgres.programs.join("psql")).env("PGPORT", &postgres.port);
+    command.envs([("PGHOST", "localhost"), ("PGUSER", "postgres"), ("PGPASSWORD", PASSWORD)]);
+    let finished = command.output()?;
+    let report = String::from_utf8_lossy(&finished.stdout);
+    ensure!(finished.status.success(), "{report}{}", String::from_utf8_lossy(&finished.stderr));
+    report.lines().rev().take(2).for_each(|line| println!("         {line}"));
+    Ok(())
 }
 
 /// The fields that may differ after an import.
