@@ -56,6 +56,7 @@ enum Command {
     /// Start a cron's workflow immediately.
     Run(CronIdArg),
     /// Remove a cron.
+    #[command(alias = "delete")]
     Remove(CronIdArg),
 }
 

@@ -73,7 +73,8 @@ enum Command {
     Fs(files::FsArgs),
     Blueprint(blueprint::BlueprintArgs),
     Monitor(monitor::MonitorArgs),
-    #[command(subcommand)]
+    // The tutorials use the name that this command had in earlier versions of Colonies.
+    #[command(subcommand, alias = "key")]
     Security(security::SecurityCommand),
     #[command(subcommand)]
     Database(security::DatabaseCommand),
