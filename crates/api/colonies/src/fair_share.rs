@@ -106,7 +106,8 @@ mod tests {
         }
         let state = Colonies::new(member.handle(), Config::default()).shared;
         let write = async |signer, action| state.propose_object_write(signer, action).await.ok();
-        let [hostile, home, foreign] = ["hostile", "home", "foreign"].map(|name| Name::try_from(name).expect(name));
+        let [hostile, home, foreign] =
+            ["hostile", "home", "foreign"].map(|name| Name::try_from(name).expect(name));
         write(server, JobsAction::AddColony { name: hostile.clone(), id: owner }).await;
         write(server, JobsAction::AddColony { name: foreign, id: owner }).await;
         let own = write(server, JobsAction::AddColony { name: home.clone(), id: victim }).await;
@@ -119,7 +120,11 @@ mod tests {
         let process = state.object_id(process.expect("the process is submitted"));
 
         let charged = |fields: Value| {
-            state.charged_colony(&SignedCall { kind: String::new(), signer: victim, message: RequestMessage::new(fields) })
+            state.charged_colony(&SignedCall {
+                kind: String::new(),
+                signer: victim,
+                message: RequestMessage::new(fields),
+            })
         };
         assert!(own.is_some());
         assert_eq!(charged(json!({ "spec": { "conditions": { "colonyname": "home" } } })), own);

@@ -161,17 +161,22 @@ impl BlueprintArgs {
             }
             Command::Update(SpecFileArg { spec }) => {
                 let blueprint = in_colony(read_json(&spec)?, &colony);
-                let updated = session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                let updated =
+                    session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
                 report_blueprint("Blueprint updated", &updated);
                 Ok(())
             }
             Command::Set { item, key: field, value } => {
                 let mut blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
                 set_field(&mut blueprint, &field, value)?;
-                let updated = session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
+                let updated =
+                    session.create("updateblueprintmsg", &key, json!({ "blueprint": blueprint })).await?;
                 report_blueprint("Blueprint field updated", &updated);
                 // The update starts a reconciliation only if the value differs, but users expect one anyway.
-                match session.request::<objects::Process>("reconcileblueprintmsg", &key, named(&item.name)).await {
+                match session
+                    .request::<objects::Process>("reconcileblueprintmsg", &key, named(&item.name))
+                    .await
+                {
                     Ok(process) => report!("Reconciliation triggered", ProcessID = process.processid),
                     Err(error) => tracing::warn!(%error, "Failed to trigger reconciliation"),
                 }
@@ -187,11 +192,18 @@ impl BlueprintArgs {
                 message["force"] = force.into();
                 let process: objects::Process =
                     session.create("reconcileblueprintmsg", &key, message).await?;
-                report!("Submitted reconciliation process", BlueprintName = item.name, Force = force, ProcessID = process.processid);
+                report!(
+                    "Submitted reconciliation process",
+                    BlueprintName = item.name,
+                    Force = force,
+                    ProcessID = process.processid
+                );
                 if session.json {
                     return Ok(());
                 }
-                quorate_command::print::write(format!("Reconciliation process submitted: {}\n", process.processid).as_bytes())
+                quorate_command::print::write(
+                    format!("Reconciliation process submitted: {}\n", process.processid).as_bytes(),
+                )
             }
             Command::History { item, limit, generation } => {
                 let blueprint = get_blueprint(&session, &key, named(&item.name)).await?;
@@ -275,7 +287,11 @@ impl<'a> ReconcilerInspector<'a> {
     }
 
     async fn print_logs(&self, blueprint: Option<&Value>, count: usize, follow: bool) -> anyhow::Result<()> {
-        let kind = blueprint.map(|blueprint| self.executor_type(blueprint).context("no definition exists for this blueprint's kind")).transpose()?;
+        let kind = blueprint
+            .map(|blueprint| {
+                self.executor_type(blueprint).context("no definition exists for this blueprint's kind")
+            })
+            .transpose()?;
         let is_reconciler = |executor: &&objects::Executor| match kind {
             Some(kind) => executor.executortype == kind,
             None => executor.executortype.contains("reconciler"),
@@ -304,8 +320,8 @@ impl<'a> ReconcilerInspector<'a> {
                     "{} {}: {}\n",
                     quorate_colonies_wire::format_time(log.timestamp),
                     log.executorname,
-log.message.trim_end()
-)
+                    log.message.trim_end()
+                )
             };
             self.session.print_logs(&logs[surplus..], line)?;
             if !follow {
@@ -348,8 +364,10 @@ log.message.trim_end()
 
     /// Adds the cron that reconciles the blueprints of this one's kind and location.
     async fn add_cron(&self, blueprint: &Value) -> anyhow::Result<()> {
-        let definition = self.definitions.iter().find(|item| item["spec"]["names"]["kind"] == blueprint["kind"]);
-        let handler = &definition.context("no definition exists for this blueprint's kind")?["spec"]["handler"];
+        let definition =
+            self.definitions.iter().find(|item| item["spec"]["names"]["kind"] == blueprint["kind"]);
+        let handler =
+            &definition.context("no definition exists for this blueprint's kind")?["spec"]["handler"];
         let conditions = json!({
             "executortype": handler["executorType"],
             "locationname": blueprint["metadata"]["locationname"],
@@ -473,7 +491,9 @@ impl DefinitionCommand {
     async fn run(self, session: &ClientSession, key_arg: Option<&str>, colony: &str) -> anyhow::Result<()> {
         let key = match self {
             Self::Add(_) | Self::Remove(_) => session.key(key_arg, Signer::Colony)?,
-            Self::Ls | Self::Get(_) => session.key(key_arg, Signer::Member).or_else(|_| session.key(key_arg, Signer::Colony))?,
+            Self::Ls | Self::Get(_) => {
+                session.key(key_arg, Signer::Member).or_else(|_| session.key(key_arg, Signer::Colony))?
+            }
         };
         match self {
             Self::Add(SpecFileArg { spec }) => {

@@ -187,7 +187,14 @@ impl UserArgs {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let user = objects::User { colonyname: colony, userid, name, email, phone };
                 session.create::<Value>("addusermsg", &key, json!({ "user": user })).await?;
-                report!("User added", ColonyName = user.colonyname, Email = user.email, Phone = user.phone, UserId = user.userid, Username = user.name);
+                report!(
+                    "User added",
+                    ColonyName = user.colonyname,
+                    Email = user.email,
+                    Phone = user.phone,
+                    UserId = user.userid,
+                    Username = user.name
+                );
                 Ok(())
             }
             UserCommand::Ls => {
@@ -281,8 +288,17 @@ impl LocationArgs {
             LocationCommand::Add { name, desc, long, lat, colonyprvkey } => {
                 let key = session.key(colonyprvkey.as_deref(), Signer::Colony)?;
                 let location = json!({ "name": name, "colonyname": colony, "description": desc, "long": long, "lat": lat });
-                let added: objects::Location = session.create("addlocationmsg", &key, json!({ "location": location })).await?;
-                report!("Location added", ColonyName = colony, Description = desc, Lat = lat, LocationID = added.locationid, Long = long, Name = name);
+                let added: objects::Location =
+                    session.create("addlocationmsg", &key, json!({ "location": location })).await?;
+                report!(
+                    "Location added",
+                    ColonyName = colony,
+                    Description = desc,
+                    Lat = lat,
+                    LocationID = added.locationid,
+                    Long = long,
+                    Name = name
+                );
                 Ok(())
             }
             LocationCommand::Ls => {

@@ -19,7 +19,10 @@ pub(crate) use report;
 /// Writes a line in the format of logrus: a short form on a terminal, and `name=value` pairs elsewhere.
 pub fn write_status(level: &str, message: &str, mut fields: Vec<(&str, String)>) {
     fields.sort_unstable();
-    let fields: String = fields.iter().flat_map(|(name, value)| [" ", name, "="].map(str::to_owned).into_iter().chain([quoted(value)])).collect();
+    let fields: String = fields
+        .iter()
+        .flat_map(|(name, value)| [" ", name, "="].map(str::to_owned).into_iter().chain([quoted(value)]))
+        .collect();
     let line = if std::io::stderr().is_terminal() {
         format!("{:.4}[0000] {message:<44}{fields}", level.to_ascii_uppercase())
     } else {
@@ -51,10 +54,15 @@ impl Confirmation {
         if self.yes {
             return Ok(true);
         }
-        eprint!("WARNING!!! Are you sure you want to remove {what}. This operation cannot be undone! (YES,no): ");
+        eprint!(
+            "WARNING!!! Are you sure you want to remove {what}. This operation cannot be undone! (YES,no): "
+        );
         let mut answer = String::new();
         std::io::stdin().read_line(&mut answer)?;
-        ensure!(!answer.is_empty(), "nothing was removed, because there was no answer; pass --yes to confirm");
+        ensure!(
+            !answer.is_empty(),
+            "nothing was removed, because there was no answer; pass --yes to confirm"
+        );
         let is_confirmed = answer.trim_end() == "YES";
         if !is_confirmed {
             report!("Aborting ...");

@@ -191,7 +191,9 @@ impl ExecutorArgs {
     pub async fn run(self, options: &GlobalOptions) -> anyhow::Result<()> {
         let session = ClientSession::new(&self.server_args, options)?;
         let colony = colony_name(None)?;
-        let log_done = |kind: &str, name: &str| report!(format!("Executor {kind}"), ColonyName = colony, ExecutorName = name);
+        let log_done = |kind: &str, name: &str| {
+            report!(format!("Executor {kind}"), ColonyName = colony, ExecutorName = name)
+        };
         match self.command {
             Command::Add { new, executorid } => {
                 let id = match executorid.or_else(|| variable("COLONIES_EXECUTOR_ID")) {
@@ -224,7 +226,9 @@ impl ExecutorArgs {
                         && kind.as_ref().is_none_or(|kind| *kind == item.executortype)
                         && location.as_ref().is_none_or(|location| *location == item.locationname)
                         && filter.as_ref().is_none_or(|filter| {
-                            [&item.executorname, &item.executortype].iter().any(|text| text.to_lowercase().contains(&filter.to_lowercase()))
+                            [&item.executorname, &item.executortype]
+                                .iter()
+                                .any(|text| text.to_lowercase().contains(&filter.to_lowercase()))
                         })
                 });
                 if full && !session.json {
@@ -470,13 +474,23 @@ impl FunctionArgs {
                     json!({ "executorname": name, "colonyname": colony_name(None)?, "funcname": func });
                 let added: objects::Function =
                     session.create("addfunctionmsg", &key, json!({ "fun": function })).await?;
-                report!("Function added", ColonyName = added.colonyname, ExecutorName = name, FuncName = func, FunctionID = added.functionid);
+                report!(
+                    "Function added",
+                    ColonyName = added.colonyname,
+                    ExecutorName = name,
+                    FuncName = func,
+                    FunctionID = added.functionid
+                );
                 Ok(())
             }
             FunctionCommand::Remove { functionid } => {
                 let key = session.key(None, Signer::Member)?;
                 session.send("removefunctionmsg", &key, json!({ "functionid": functionid })).await?;
-                report!("Function removed", ColonyName = colony_name(None).unwrap_or_default(), FunctionId = functionid);
+                report!(
+                    "Function removed",
+                    ColonyName = colony_name(None).unwrap_or_default(),
+                    FunctionId = functionid
+                );
                 Ok(())
             }
             FunctionCommand::Ls => {

@@ -87,7 +87,13 @@ impl GeneratorArgs {
                 };
                 let added: objects::Generator =
                     session.create("addgeneratormsg", &key, json!({ "generator": new })).await?;
-                report!("Generator added", GeneratorID = added.generatorid, GeneratorName = added.name, Timeout = timeout, Trigger = trigger);
+                report!(
+                    "Generator added",
+                    GeneratorID = added.generatorid,
+                    GeneratorName = added.name,
+                    Timeout = timeout,
+                    Trigger = trigger
+                );
                 Ok(())
             }
             Command::Pack { generator, arg } => {

@@ -163,7 +163,9 @@ impl ProcessArgs {
             Command::Cancel(target) => {
                 target.send(&session, "cancelprocessmsg", json!({}), "Process cancelled").await
             }
-            Command::Remove(target) => target.send(&session, "removeprocessmsg", json!({}), "Process removed").await,
+            Command::Remove(target) => {
+                target.send(&session, "removeprocessmsg", json!({}), "Process removed").await
+            }
             Command::Removeall(selection) => {
                 let key = session.key(None, Signer::Colony)?;
                 selection.remove(&session, &key, "removeallprocessesmsg", "processes").await
@@ -174,20 +176,32 @@ impl ProcessArgs {
             Command::Close { assigned, out } => {
                 let target = assigned.resolve(&session).await?;
                 target
-                    .send(&session, "closesuccessfulmsg", json!({ "out": split_list(&out) }), "Process closed as successful")
+                    .send(
+                        &session,
+                        "closesuccessfulmsg",
+                        json!({ "out": split_list(&out) }),
+                        "Process closed as successful",
+                    )
                     .await
             }
             Command::Fail { assigned, errors } => {
                 let target = assigned.resolve(&session).await?;
-                let errors = if errors.is_empty() { vec!["No errors specified".to_owned()] } else { split_list(&errors) };
-                target.send(&session, "closefailedmsg", json!({ "errors": errors }), "Process closed as failed").await
+                let errors = if errors.is_empty() {
+                    vec!["No errors specified".to_owned()]
+                } else {
+                    split_list(&errors)
+                };
+                target
+                    .send(&session, "closefailedmsg", json!({ "errors": errors }), "Process closed as failed")
+                    .await
             }
             Command::Pause(args) => args.set_paused(&session, true).await,
             Command::Resume(args) => args.set_paused(&session, false).await,
             Command::Status(args) => {
                 let key = session.key(args.prvkey.as_deref(), Signer::Member)?;
                 let colony = colony_name(args.colonyname.as_deref())?;
-                let status: Value = session.create("getpausestatusmsg", &key, json!({ "colonyname": colony })).await?;
+                let status: Value =
+                    session.create("getpausestatusmsg", &key, json!({ "colonyname": colony })).await?;
                 let state = if status["ispaused"] == true { "PAUSED" } else { "ACTIVE" };
                 report!(format!("Colony process assignments are {state}"), Colony = colony);
                 Ok(())
@@ -198,11 +212,17 @@ impl ProcessArgs {
 
 async fn assign(session: &ClientSession, key: &PrivateKey, timeout: i64) -> anyhow::Result<()> {
     let message = json!({ "colonyname": colony_name(None)?, "timeout": timeout });
-    let is_idle = |error: &anyhow::Error| error.downcast_ref::<ColoniesServerError>().is_some_and(|error| error.status == 404);
+    let is_idle = |error: &anyhow::Error| {
+        error.downcast_ref::<ColoniesServerError>().is_some_and(|error| error.status == 404)
+    };
     match session.create::<objects::Process>("assignprocessmsg", key, message).await {
-        Ok(process) => report!("Assigned process to executor", ProcessId = process.processid, ExecutorId = key_id(key)),
+        Ok(process) => {
+            report!("Assigned process to executor", ProcessId = process.processid, ExecutorId = key_id(key))
+        }
         // An empty queue is no failure, unless the caller expects a process on standard output.
-        Err(error) if is_idle(&error) && !session.json => write_status("warning", &error.to_string(), Vec::new()),
+        Err(error) if is_idle(&error) && !session.json => {
+            write_status("warning", &error.to_string(), Vec::new())
+        }
         Err(error) => return Err(error),
     }
     Ok(())
@@ -319,7 +339,10 @@ async fn list(session: &ClientSession, filter: ProcessFilter, state: i64) -> any
     });
     let processes: Vec<objects::Process> = session.request("getprocessesmsg", &key, message).await?;
     if processes.is_empty() && !session.json {
-        report!(format!("No {} processes found", state_text(state).to_lowercase()), ColonyName = colony_name(None)?);
+        report!(
+            format!("No {} processes found", state_text(state).to_lowercase()),
+            ColonyName = colony_name(None)?
+        );
         return Ok(());
     }
     if filter.ids {
@@ -451,7 +474,8 @@ impl AttributeArgs {
                     "value": value,
                 });
                 let message = json!({ "attribute": attribute });
-                let added: objects::Attribute = session.create("addattributemsg", &target.key(&session)?, message).await?;
+                let added: objects::Attribute =
+                    session.create("addattributemsg", &target.key(&session)?, message).await?;
                 report!("Attribute added", AttributeID = added.attributeid);
                 Ok(())
             }

@@ -113,7 +113,11 @@ impl WorkflowArgs {
                 let message = json!({ "spec": read_workflow(&spec)? });
                 let mut graph: objects::ProcessGraph =
                     session.request("submitworkflowspecmsg", &key, message).await?;
-                report!("Workflow submitted", ColonyName = graph.colonyname, WorkflowID = graph.processgraphid);
+                report!(
+                    "Workflow submitted",
+                    ColonyName = graph.colonyname,
+                    WorkflowID = graph.processgraphid
+                );
                 while wait && graph.state < state::SUCCESS {
                     tokio::time::sleep(std::time::Duration::from_millis(250)).await;
                     graph = get(&session, &key, &graph.processgraphid).await?;

@@ -65,11 +65,11 @@ pub fn read(
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<ColoniesStartup, String> {
     let lookup = |name: &str| variable(name).filter(|text| !text.is_empty());
-    let mut warnings = Vec::new();
+    let (mut notes, mut warnings) = (Vec::new(), Vec::new());
     let mut settings = Settings::new(&flags.name, read_data_dir(flags, &lookup, &mut warnings)?);
     settings.api_host = read_api_host(&lookup, &mut warnings);
     settings.api_port = read_api_port(flags, &lookup)?;
-    settings.host.clone_from(&flags.host);
+    settings.host = listen_host(&flags.host, &mut notes);
     settings.client_port = flags.client_port;
     settings.peer_port = flags.peer_port;
     settings.servers =
@@ -101,7 +101,7 @@ pub fn read(
     settings.policy = read_policy(flags, &lookup)?;
     settings.policy.retention_secs = read_retention_secs(&lookup, &mut warnings)?;
     read_size_limits(&lookup, &mut settings)?;
-    let mut startup = ColoniesStartup { settings, notes: Vec::new(), warnings };
+    let mut startup = ColoniesStartup { settings, notes, warnings };
     unused::report(flags, &lookup, &mut startup);
     Ok(startup)
 }
@@ -120,6 +120,16 @@ fn read_data_dir(
     data_dir::check_chart_hook(&dir, lookup)?;
     warnings.extend(data_dir::temporary_location_warning(&dir, lookup));
     Ok(dir.join(format!("{}.etcd", flags.name)))
+}
+
+/// Returns the address on which to listen for `--etcdhost`. A host name tells the others where to connect, but
+/// may resolve to a loopback address here, or not at all while a pod starts.
+fn listen_host(host: &str, notes: &mut Vec<String>) -> String {
+    if host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+        return host.to_owned();
+    }
+    notes.push(format!("--etcdhost {host} is a host name; listening on all addresses, as Colonies does"));
+    "0.0.0.0".to_owned()
 }
 
 fn read_api_host(lookup: EnvLookup<'_>, warnings: &mut Vec<String>) -> String {
@@ -369,6 +379,7 @@ mod tests {
             port: None,
             insecure: false,
             data_dir: Some("/var/run/etcd".into()),
+            host: "colonies-server-0".to_owned(),
             ..flags()
         };
         let chart = "TLS=false SERVER_PORT=80 TLSCERT=/run/secrets/tls/tls.crt TLSKEY=/run/secrets/tls/tls.key \
@@ -378,6 +389,7 @@ mod tests {
         let settings = startup.expect("the hook is harmless").settings;
         assert_eq!((settings.api_port, settings.policy.retention_secs), (80, 0));
         assert!(!settings.tls.has_certificate());
+        settings.check().expect("the settings are valid");
     }
 
     #[test]

@@ -268,7 +268,8 @@ fn commands_ask_before_removing_and_print_what_scripts_expect() {
     let owner = [("COLONIES_COLONY_PRVKEY", colony_env.variable("COLONIES_PRVKEY"))];
     let submitted = colony_env.run("function exec --func f --targettype cli --kwargs args:x", &[]).stderr;
     let submitted = String::from_utf8_lossy(&submitted);
-    let (_, id) = submitted.trim().split_once(r#" level=info msg="Process submitted" ProcessId="#).expect(&submitted);
+    let (_, id) =
+        submitted.trim().split_once(r#" level=info msg="Process submitted" ProcessId="#).expect(&submitted);
     assert_eq!(colony_env.run_json("process assign")["spec"]["kwargs"], json!({ "args": ["x"] }));
     for chunk in ["one\n", "tw", "o\n"] {
         colony_env.call_json(&json!({ "msgtype": "addlogmsg", "processid": id, "message": chunk }));
@@ -295,7 +296,8 @@ fn command_over_the_work_budget_is_rejected_and_changes_nothing() {
     let conditions = json!({ "colonyname": "c", "cpu": "1m", "executornames": names });
     let import = |count: usize| {
         let record = |index: usize| {
-            let process = json!({ "processid": format!("{index:064x}"), "spec": { "conditions": conditions } });
+            let process =
+                json!({ "processid": format!("{index:064x}"), "spec": { "conditions": conditions } });
             json!({ "process": { "process": process, "executorname": "" } })
         };
         let records: Vec<Value> = (1..=count).map(record).collect();

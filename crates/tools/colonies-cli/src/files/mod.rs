@@ -14,10 +14,10 @@ use quorate_colonies_client::session::{
 use quorate_colonies_wire::objects;
 use serde_json::json;
 
+use crate::console::{Confirmation, report};
 use content::FileClient;
 use s3::S3Store;
 use sync::{SyncDirArgs, confirm, label_of, normalize_label};
-use crate::console::{Confirmation, report};
 
 /// Manage the files, revisions and snapshots of a colony. File content is stored in an S3-compatible object
 /// store.
