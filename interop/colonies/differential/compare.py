@@ -65,7 +65,7 @@ class ServerPair:
         self.recent = self.recent[-7:] + [f"{kind} {json.dumps(message)[:400]}"]
         return self.original.call(kind, key, message), self.ours.call(kind, key, self.translate(message))
 
-    def call(self, kind, key, is_authorized=True, **message):
+    def call(self, kind, key, /, is_authorized=True, **message):
         """Returns the body from Colonies, or None if the call failed. Raises Mismatch if the servers differ."""
         original, ours = self.send(kind, key, message)
         self.calls[kind] += 1
@@ -75,7 +75,7 @@ class ServerPair:
         self.successes[kind] += 1
         return [] if original.body is None else original.body
 
-    def subscribe(self, kind, key, **message):
+    def subscribe(self, kind, key, /, **message):
         self.recent.append(f"{kind} {message}")
         original = self.original.subscribe(kind, key, message)
         ours = self.ours.subscribe(kind, key, self.translate(message))

@@ -26,6 +26,7 @@ def is_unset(original, *_):
 FIELDS = [
     Difference("an empty list is never null", r".*", lambda old, new, _: old is None and new in ([], {})),
     Difference("a submitted workflow is complete", r"submitworkflowspec/(submissiontime|nodes|edges)", is_unset),
+    Difference("a listed workflow has its diagram", r"getprocessgraphs/(nodes|edges)", is_unset),
     Difference("an added child has an initiator", r".*/initiator(id|name)", lambda old, _, p: not old and p["parents"]),
     Difference("a requeued process has no times of its last run", r".*/(execdeadline|starttime|endtime)",
                lambda _, new, process: process["state"] != 1 and new == ZERO_TIME and "spec" in process
@@ -35,7 +36,8 @@ FIELDS = [
     Difference("gpu.nodecount is kept", r".*/gpu/nodecount", is_unset),
     Difference("the layout does not depend on chance", r".*/nodes/position/[xy]", always),
     Difference("server statistics are complete", r"getstatistics/(\w+workflows|\w+executors|cancelled\w+)", is_unset),
-    Difference("crons and generators are complete", r"\w+(cron|generator)s?/(nextrun|checkerperiod|queuesize)", is_unset),
+    Difference("crons and generators are complete", r"\w+(cron|generator)s?/(nextrun|queuesize)", is_unset),
+    Difference("nothing is polled", r".*/checkerperiod", lambda _, new, __: new == 1000),
     Difference("running a cron returns its new state", r"runcron/(lastrun|prevprocessgraphid)", always),
     Difference("firstpack refers to the waiting arguments", r".*/firstpack", lambda _, new, __: new == ZERO_TIME),
     Difference("a generator without a timeout has -1", r".*generators?/timeout", lambda old, new, _: (old, new) == (0, -1)),

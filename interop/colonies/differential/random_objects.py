@@ -3,6 +3,7 @@
 import json
 
 from colony import WAITING, wait_until
+from compare import Mismatch
 from random_calls import UNKNOWN_ID, RandomCalls, weight
 
 NAMES = ["b", "aa", "c", "ab"]
@@ -20,10 +21,14 @@ class RandomObjectCalls(RandomCalls):
         reference = {"protocol": "s3", "s3object": {"server": "s", "port": 1, "object": f"o{next(self.numbers)}"}}
         return {"colonyname": self.name, "label": label, "name": name, "size": 3, "checksum": "x", "ref": reference}
 
-    def note_started_workflows(self):
-        for graph in self.ask("getprocessgraphs", state=WAITING, count=2):
-            self.graphs.append(graph["processgraphid"])
-            self.processes += sorted(graph["processids"], key=lambda id: self.process(id)["spec"]["nodename"])
+    def note_started_workflow(self):
+        newest = self.pair.send("getprocessgraphs", self.user, {"colonyname": self.name, "state": WAITING, "count": 1})
+        ids = [graph["processgraphid"] for response in newest for graph in response.body or []]
+        if len(ids) != 2 or not self.pair.bind(*ids):
+            raise Mismatch(f"the servers did not both start a workflow: {ids}")
+        nodes = self.pair.call("getprocessgraph", self.user, processgraphid=ids[0])["nodes"]
+        self.graphs.append(ids[0])
+        self.processes += [node["id"] for node in sorted(nodes, key=lambda node: node["data"]["label"])]
 
     @weight(2)
     def use_users(self):
@@ -79,7 +84,7 @@ class RandomObjectCalls(RandomCalls):
             self.crons.append(added["cronid"])
         # Avoided: Colonies runs a cron before it authorizes the request.
         if self.pair.call("runcron", self.user, cronid=self.recent(self.crons)):
-            self.note_started_workflows()
+            self.note_started_workflow()
         self.call(self.pick(["getcron"] * 4 + ["removecron"]), cronid=self.recent(self.crons))
         self.ask_maybe("getcrons", count=self.pick([1000, 0, -1]))
 
@@ -95,7 +100,7 @@ class RandomObjectCalls(RandomCalls):
             if before["queuesize"] + 1 == before["trigger"]:
                 last_run = lambda: self.pair.original.call("getgenerator", self.user, named).body["lastrun"]
                 wait_until("Colonies has run the generator", lambda: last_run() != before["lastrun"])
-                self.note_started_workflows()
+                self.note_started_workflow()
         self.call(self.pick(["getgenerator"] * 4 + ["removegenerator"]), **named)
         self.ask_maybe("resolvegenerator", generatorname=self.pick(NAMES))
         self.ask_maybe("getgenerators", count=self.pick([1000, 0, -1]))

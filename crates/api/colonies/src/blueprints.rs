@@ -194,6 +194,9 @@ impl ColoniesState {
         rendered.metadata.generation = i64::try_from(blueprint.generation).unwrap_or(i64::MAX);
         rendered.metadata.created_at = format_time(blueprint.created);
         rendered.metadata.updated_at = format_time(blueprint.updated);
+        if rendered.metadata.last_reconciliation_time.is_empty() {
+            rendered.metadata.last_reconciliation_time = format_time(0);
+        }
         Ok(rendered)
     }
 
@@ -498,7 +501,8 @@ fn history_entry(blueprint: &objects::Blueprint, change_type: &str) -> Blueprint
 
 /// Normalizes the timestamps, because Go clients cannot parse an object with an empty time string.
 fn with_valid_times(mut definition: BlueprintDefinition) -> BlueprintDefinition {
-    for text in [&mut definition.metadata.created_at, &mut definition.metadata.updated_at] {
+    let metadata = &mut definition.metadata;
+    for text in [&mut metadata.created_at, &mut metadata.updated_at, &mut metadata.last_reconciliation_time] {
         *text = format_time(quorate_colonies_wire::parse_time_nanos(text));
     }
     definition

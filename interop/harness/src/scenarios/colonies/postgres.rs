@@ -229,6 +229,7 @@ pub fn differential(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let variables = [
         ("COLONIES_ALLOW_EXECUTOR_REREGISTER", "true"),
         ("COLONIES_STALE_EXECUTOR_DURATION", "86400"),
+        ("COLONIES_GENERATOR_CHECKER_PERIOD", "100"),
         ("TZ", "UTC"),
     ]
     .map(|(name, value)| (name, value.to_owned()));
