@@ -60,6 +60,7 @@ pub const SLOW: &[Step] = &[
     step("kubernetes", "run a Kubernetes API server while members are killed", interop::kubernetes),
     step("monitoring", "test the alerts, dashboards and traces with Prometheus", operator::monitoring),
     step("docs", "run the commands in the documentation", operator::docs),
+    step("moves", "move members and copy data directories with every server command", operator::moves),
     step("site", "build the documentation site in target/site", site::site),
     step("packages", "build and install the archive, Debian package, image and chart", operator::packages),
     step("example", "add the model and API of examples/counter, and run them", example::add_counters),
@@ -67,7 +68,7 @@ pub const SLOW: &[Step] = &[
 ];
 
 /// The steps that accept the names of individual cases.
-pub const WITH_CASES: [&str; 3] = ["docs", "monitoring", "packages"];
+pub const WITH_CASES: [&str; 4] = ["docs", "monitoring", "moves", "packages"];
 
 /// Selects the build of the `quorate` binary that a step tests.
 #[derive(Clone, Copy, PartialEq, Eq)]

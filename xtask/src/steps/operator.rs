@@ -23,6 +23,15 @@ const PACKAGE_TEST_TOOLS: [(&str, &str); 7] = [
     ("ip", "iproute2"),
 ];
 
+pub fn moves(job: &mut Job) -> anyhow::Result<StepOutcome> {
+    if let Some(reason) = unsupported_machine_reason() {
+        return Ok(StepOutcome::Skipped(reason));
+    }
+    let binaries = [server_binary(job)?];
+    let script = script_command(job, "moves", &binaries)?;
+    run_script(job, script)
+}
+
 pub fn docs(job: &mut Job) -> anyhow::Result<StepOutcome> {
     if let Some(reason) = unsupported_machine_reason() {
         return Ok(StepOutcome::Skipped(reason));
