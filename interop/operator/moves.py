@@ -173,7 +173,7 @@ class Cluster:
         """Waits until all nodes vote at their current addresses, and returns the cluster ID."""
 
         def is_complete():
-            voters = [member for member in self.status(node)["members"] if member["role"] != "learner"]
+            voters = [member for member in self.status(node)["members"] if not member["is_learner"]]
             listed = sorted(member["peer_urls"][0] for member in voters)
             return listed == sorted(url(peer(slot)) for slot in self.slots.values())
 

@@ -65,19 +65,30 @@ def more():
         for _ in range(4):
             consumer.ack(next(consumer))
         wait_until(lambda: CLIENT.get_subscription_info("workers", "order-2").last_checkpointed_event_position == "3")
+    CLIENT.create_subscription_to_stream("category", "$ce-order", stream_position=7, resolve_links=True)
+    CLIENT.create_subscription_to_all("filtered", filter_include=["order-2"], filter_by_stream_name=True)
+    with CLIENT.read_subscription_to_all("filtered") as consumer:
+        first = next(consumer)
+        consumer.ack(first)
+        wait_until(lambda: checkpoint_in_all("filtered") == first.commit_position)
+
+
+def checkpoint_in_all(group):
+    text = CLIENT.get_subscription_info(group).last_checkpointed_event_position
+    return int(text.removeprefix("C:").split("/")[0]) if text else None
 
 
 def show():
     for stream in [*SHORT, "$$cut", "links", "order-1", "order-2", "$ce-order"]:
         try:
             seen = [
-                (one.stream_name, one.stream_position, one.id, one.type, one.content_type, one.data, one.metadata, one.recorded_at)
+                (one.stream_name, one.stream_position, one.id, one.type, one.content_type, one.data, one.metadata, one.recorded_at, one.commit_position)
                 for one in CLIENT.get_stream(stream, resolve_links=True)
             ]
             print(stream, len(seen), seen[0][:2], hashlib.sha256(repr(seen).encode()).hexdigest())
         except (NotFoundError, StreamIsDeletedError) as error:
             print(stream, type(error).__name__)
-    for group in CLIENT.list_subscriptions():
+    for group in sorted(CLIENT.list_subscriptions(), key=lambda group: group.group_name):
         print(group.group_name, group.last_checkpointed_event_position, group.max_retry_count, group.consumer_strategy)
 
 
@@ -86,6 +97,13 @@ def go_on():
     assert [one.stream_position for one in CLIENT.get_stream("cut")] == [5, 6, 7, 8, 9]
     with CLIENT.read_subscription_to_stream("workers", "order-2") as consumer:
         assert next(consumer).stream_position == 4
+    with CLIENT.read_subscription_to_all("filtered") as consumer:
+        assert [(one.stream_name, one.stream_position) for one in (next(consumer) for _ in range(4))] == [
+            ("order-2", revision) for revision in range(1, 5)
+        ]
+    # A checkpoint beyond the source's last visible event must not hide new events.
+    with CLIENT.subscribe_to_all(commit_position=1_000_000) as subscription:
+        assert next(subscription).stream_name == "cut"
 
 
 faulthandler.dump_traceback_later(100, exit=True)

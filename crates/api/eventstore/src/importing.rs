@@ -1,5 +1,5 @@
 //! The `Imports` service, through which `quorate migrate eventstore` imports another server's events with
-//! their revisions and times.
+//! their positions, revisions and times.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -8,7 +8,7 @@ use quorate_eventstore_wire::eventstore::quorate::{Bookmark, ImportReq, Progress
 use quorate_eventstore_wire::eventstore::streams::read_resp::read_event::RecordedEvent;
 use quorate_models::streams::{
     AppendPart, AppendRejection, Command, ImportedEvent, LimitsUpdate, StreamsImport, TOMBSTONE,
-    import_progress,
+    import_progress, last_position,
 };
 use quorate_net::grpc::{self, Code, Status};
 
@@ -23,6 +23,11 @@ use super::write_result::WriteError;
 use super::{CallContext, RequestMessages, read_unary};
 
 const IMPORT_REQUIREMENTS: [Requirement; 1] = [Requirement::Group(ADMINS)];
+/// The distance from the source's last visible event to the first new one. A subscriber's checkpoint may lie beyond
+/// that event, in records that a server hides from `$all`, and positions there are byte offsets.
+const POSITION_MARGIN: u64 = 1 << 32;
+/// The highest source position, which leaves space for the margin and for new events.
+const SOURCE_POSITION_MAX: u64 = 1 << 61;
 /// The names of a server's internal streams. Each also matches as a prefix followed by a dash.
 const INTERNAL_STREAMS: &[&str] = &[
     "$authorization",
@@ -56,7 +61,15 @@ pub fn is_importable(stream: &str) -> bool {
         || !(is_server_generated(stream) || is_virtual_stream(target) || INTERNAL_STREAMS.contains(&first))
 }
 
+fn check_position(position: u64) -> Result<u64, EventStoreError> {
+    if position > SOURCE_POSITION_MAX {
+        return Err(EventStoreError::invalid(format!("cannot import position {position}, which exceeds 2^61")));
+    }
+    Ok(position)
+}
+
 fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<ImportedEvent, EventStoreError> {
+    let position = check_position(recorded.commit_position)?;
     let RecordedEvent { id, stream_identifier, stream_revision, metadata, custom_metadata, data, .. } =
         recorded;
     let name = stream_name_of(stream_identifier)?;
@@ -70,6 +83,7 @@ fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<Import
     // Early versions used 32-bit revisions.
     let is_tombstone = content.kind() == TOMBSTONE_EVENT_TYPE && stream_revision >= i32::MAX as u64;
     Ok(ImportedEvent {
+        position,
         revision: if is_tombstone { TOMBSTONE } else { stream_revision },
         created: ticks.max(0).saturating_mul(NANOS_PER_TICK.cast_signed()).cast_unsigned(),
         event,
@@ -91,7 +105,8 @@ impl CallContext {
             return Err(Status::new(Code::FailedPrecondition, message).into());
         }
         let bookmark = Bookmark::decode(&progress.bookmark[..]).ok();
-        Ok(grpc::framed(&Progress { number: progress.number, bookmark }))
+        let last_position = last_position(&self.handle.store().read());
+        Ok(grpc::framed(&Progress { number: progress.number, bookmark, last_position }))
     }
 
     pub(super) async fn import(&self, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
@@ -101,8 +116,10 @@ impl CallContext {
         let events = events.collect::<Result<Vec<_>, _>>()?;
         let event_ids: Vec<(Bytes, u64)> =
             events.iter().map(|event| (event.stream.clone(), event.revision)).collect();
-        let bookmark = bookmark.unwrap_or_default().encode_to_vec().into();
-        let import = Command::Import(StreamsImport { number, bookmark, is_last, events });
+        let bookmark = bookmark.unwrap_or_default();
+        let first_new_position = check_position(bookmark.commit_position)? + POSITION_MARGIN;
+        let bookmark = bookmark.encode_to_vec().into();
+        let import = Command::Import(StreamsImport { number, bookmark, is_last, first_new_position, events });
         let (index, state) = match self.write(&IMPORT_REQUIREMENTS, &import).await {
             Ok(_) => return Ok(grpc::framed(&Empty {})),
             Err(WriteError::Request(error)) => return Err(error),

@@ -41,6 +41,8 @@ pub enum Mutant {
     HideTombstone,
     /// Events are imported regardless of what was imported before.
     ImportOutOfTurn,
+    /// Events that are appended after an import get positions below the end of its source.
+    AppendBelowImportedEnd,
     /// Some events that a consumer has settled are delivered again.
     GiveSettledAgain,
     /// A closed process can be closed again.

@@ -69,6 +69,7 @@ mod planted {
         ("redeliver-acknowledged-events", Mutant::Models(Models::GiveSettledAgain)),
         ("hide-tombstone", Mutant::Models(Models::HideTombstone)),
         ("import-out-of-order", Mutant::Models(Models::ImportOutOfTurn)),
+        ("append-below-imported-end", Mutant::Models(Models::AppendBelowImportedEnd)),
         ("reclaim-too-much", Mutant::Models(Models::ReclaimTooMuch)),
         ("append-half-uploaded", Mutant::Models(Models::AppendHalfUploaded)),
         ("close-twice", Mutant::Models(Models::CloseTwice)),

@@ -30,7 +30,7 @@ const VERSION: u8 = 1;
 /// streams.
 const LIST_LEN_MAX: usize = EVENTS_PER_APPEND_MAX;
 
-/// The highest revision that can be imported. It leaves space for as many new events again.
+/// The highest revision or position that can be imported. It leaves space for as many new events again.
 const IMPORTED_REVISION_MAX: u64 = 1 << 62;
 
 /// The reason why bytes cannot be decoded as a command of this model.
@@ -97,6 +97,7 @@ fn put_write(out: &mut Vec<u8>, write: &StreamWrite) {
 
 fn put_imported(out: &mut Vec<u8>, imported: &ImportedEvent) {
     put_name(out, &imported.stream);
+    put_varint(out, imported.position);
     put_varint(out, imported.revision);
     put_varint(out, imported.created);
     put_event(out, &imported.event);
@@ -182,6 +183,7 @@ pub fn encode(command: &Command) -> Bytes {
             put_varint(&mut out, import.number);
             put_bytes(&mut out, &import.bookmark);
             out.push(import.is_last.into());
+            put_varint(&mut out, import.first_new_position);
             put_all(&mut out, &import.events, put_imported);
         }
         Command::Upload(upload) => out = encode_upload(upload),
@@ -291,8 +293,16 @@ fn upload(input: &mut Input<'_>, kind: u8) -> Result<UploadCommand, DecodeError>
     })
 }
 
+fn imported_position(input: &mut Input<'_>) -> Result<u64, DecodeError> {
+    match input.varint("a position")? {
+        value if value > IMPORTED_REVISION_MAX => Err(DecodeError::InvalidValue { what: "a position", value }),
+        position => Ok(position),
+    }
+}
+
 fn imported(input: &mut Input<'_>) -> Result<ImportedEvent, DecodeError> {
-    let (stream, revision, created) = (name(input)?, input.varint("a revision")?, input.varint("a time")?);
+    let (stream, position) = (name(input)?, imported_position(input)?);
+    let (revision, created) = (input.varint("a revision")?, input.varint("a time")?);
     if revision > IMPORTED_REVISION_MAX && revision != super::TOMBSTONE {
         return Err(DecodeError::InvalidValue { what: "a revision", value: revision });
     }
@@ -303,6 +313,7 @@ fn imported(input: &mut Input<'_>) -> Result<ImportedEvent, DecodeError> {
         (event(input)?, read_list(input, "the virtual streams of a stream", name)?);
     Ok(ImportedEvent {
         stream,
+        position,
         revision,
         created,
         event,
@@ -364,6 +375,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
             number: input.varint("an import sequence number")?,
             bookmark: input.bounded_slice(BOOKMARK_BYTES_MAX, "a bookmark")?,
             is_last: input.optional("an import's last-batch flag", |_| Ok(()))?.is_some(),
+            first_new_position: imported_position(&mut input)?,
             events: read_list(&mut input, "events", imported)?,
         }),
         (UPLOAD..=UPLOAD_EXPIRE, VERSION) => Command::Upload(upload(&mut input, kind)?),

@@ -92,6 +92,9 @@ pub struct StreamsImport {
     pub bookmark: Bytes,
     /// Whether this is the last batch for now.
     pub is_last: bool,
+    /// The lowest position for events that are appended rather than imported. It must lie beyond every
+    /// checkpoint that a subscriber can have from the source.
+    pub first_new_position: u64,
     pub events: Vec<ImportedEvent>,
 }
 
@@ -99,6 +102,8 @@ pub struct StreamsImport {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportedEvent {
     pub stream: Bytes,
+    /// The position in the source. If the newest event is not before it, the event gets the next position.
+    pub position: u64,
     /// If this is greater than the stream's next revision, the events before it are treated as deleted.
     /// [`super::TOMBSTONE`] permanently deletes the stream.
     pub revision: u64,

@@ -12,6 +12,8 @@ use super::uploads::UploadRef;
 pub(super) struct StreamsMeta {
     /// The position of the newest event, or 0 if there is none.
     pub position: u64,
+    /// The lowest position of an event that is not imported. See [`super::StreamsImport::first_new_position`].
+    pub first_new_position: u64,
     /// The most recently allocated stream number.
     pub last_stream_number: u64,
     /// The most recently allocated number of a persistent subscription or consumer.

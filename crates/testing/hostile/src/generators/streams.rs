@@ -202,7 +202,8 @@ fn import(draw: &mut Draw<'_>) -> StreamsImport {
     let (stream, first_revision) = (stream_name(draw), draw.number(1 << 61));
     let mut events = draw.list(EVENTS_PER_APPEND_MAX, |draw, index| ImportedEvent {
         stream: stream.clone(),
-        // The revisions have gaps.
+        // The positions and revisions have gaps.
+        position: first_revision + 1000 * index as u64,
         revision: first_revision + 2 * index as u64 + u64::from(draw.flag()),
         created: draw.number(i64::MAX as u64).max(1),
         event: event(draw),
@@ -222,6 +223,7 @@ fn import(draw: &mut Draw<'_>) -> StreamsImport {
         number: streams::import_progress(draw.tables).number,
         bookmark: draw.text(BOOKMARK_BYTES_MAX).into(),
         is_last: !draw.one_in(8),
+        first_new_position: draw.number(1 << 62),
         events,
     }
 }

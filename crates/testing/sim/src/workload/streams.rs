@@ -187,6 +187,7 @@ impl StreamsWorkload {
         let limits = StreamLimits { max_count: self.rng.below(3), ..StreamLimits::default() };
         let events = (first..first + 2).map(|revision| ImportedEvent {
             stream: stream.clone(),
+            position: 20 * revision,
             revision,
             created: revision,
             event: self.event(),
@@ -194,7 +195,7 @@ impl StreamsWorkload {
             metadata_for: Some(LimitsUpdate { stream: stream.clone(), limits }),
         });
         let events = events.collect();
-        StreamsImport { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), events }
+        StreamsImport { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), first_new_position: 20 * first + 30, events }
     }
 
     /// Refreshes the client's state from a member's tables, as a consumer's call does before it sends a

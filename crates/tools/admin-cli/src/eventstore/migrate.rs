@@ -25,6 +25,8 @@ use quorate_eventstore_wire::eventstore::streams::streams_client::StreamsClient;
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
 use tonic::{Code, Streaming};
 
+use super::virtual_streams::NewestLinks;
+
 /// A request is sent when it reaches this number of events, this size, or this age.
 const REQUEST_EVENTS_MAX: usize = 1000;
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -37,8 +39,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Import the events of a running EventStoreDB (20 or later) or KurrentDB into a new, running cluster.
 ///
-/// Events keep their order, IDs, revisions and timestamps; metadata, deletions and tombstones are imported
-/// too. Positions in $all change. The source server is only read. Running the command again resumes the
+/// Events keep their positions in $all, IDs, revisions and timestamps; metadata, deletions and tombstones are
+/// imported too. The report lists any $ce- or $et- stream whose revisions change. The source is only read. Running the command again resumes the
 /// import. To migrate, run it while clients still write to the source, stop the clients, run it once more
 /// with --groups, and then point the clients at the new cluster. Users are not imported.
 #[derive(Debug, Args)]
@@ -50,7 +52,7 @@ pub struct EventStoreMigrateArgs {
     /// URL of the 'quorate eventstore' nodes, with a user in $admins
     #[arg(long, value_name = "URL", env = "QUORATE_MIGRATE_TO", hide_env_values = true)]
     to: String,
-    /// Afterwards, recreate the persistent subscriptions to streams, each starting after its checkpoint
+    /// Afterwards, recreate the persistent subscriptions, each starting after its checkpoint
     #[arg(long)]
     groups: bool,
 }
@@ -95,7 +97,7 @@ impl EventStoreMigrateArgs {
             RemoteCluster::parse(&self.from).context("--from")?,
             RemoteCluster::parse(&self.to).context("--to")?,
         );
-        let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now() };
+        let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now(), links: NewestLinks::default(), displaced_events: 0 };
         let runtime = process::runtime()?;
         loop {
             match runtime.block_on(migration.attempt(self.groups)) {
@@ -119,6 +121,9 @@ struct Migration {
     /// is unlikely to be transient.
     attempts_left: u32,
     last_report_at: Instant,
+    links: NewestLinks,
+    /// The number of events in this run whose position was already taken in the target.
+    displaced_events: u64,
 }
 
 impl Migration {
@@ -128,15 +133,22 @@ impl Migration {
         let target = self.to.connect().await.context("--to")?;
         let Bookmark { brought, left_out, commit_position, .. } =
             self.import_events(&source, &target).await?;
-        let report = format!(
+        let mut report = format!(
             "done     imported {brought} events, up to source position {commit_position}; skipped \
              {left_out} of the source's internal events\n"
         );
-        Ok(if with_subscriptions {
-            report + &super::subscriptions::migrate_subscriptions(&mut self.from, target).await?
-        } else {
-            report
-        })
+        if self.displaced_events > 0 {
+            report += &format!(
+                "warning  {} events have a later position than in the source, because they share a commit \
+                 position or the cluster was written to; a subscriber to $all may receive them again\n",
+                self.displaced_events
+            );
+        }
+        report += &self.links.report_differences(&target).await?;
+        if with_subscriptions {
+            report += &super::subscriptions::migrate_subscriptions(&mut self.from, target).await?;
+        }
+        Ok(report)
     }
 
     async fn import_events(&mut self, source: &Channel, target: &Channel) -> anyhow::Result<Bookmark> {
@@ -148,6 +160,7 @@ impl Migration {
             progress => progress.map_err(MigrationRpcError::from_target)?.into_inner(),
         };
         let (mut number, mut bookmark) = (progress.number, progress.bookmark.unwrap_or_default());
+        let mut last_position = progress.last_position;
         let end = AllStreamReader::read(source, AllOption::End(Empty {})).await?.next().await?;
         let end = end.map_or(1, |last| last.commit_position.max(1));
         let (mut reader, mut next) = self.resume_after(source, &bookmark).await?;
@@ -160,15 +173,18 @@ impl Migration {
                 && batch_started_at.elapsed() < REQUEST_AGE_MAX
             {
                 let Some(event) = next.take() else { break };
+                self.links.record(&event);
                 if advance_bookmark(&mut bookmark, &event) {
                     bytes += event.encoded_len();
                     events.push(event);
                 }
                 next = reader.next().await?;
             }
+            let displaced_events = count_displaced(&events, &mut last_position);
             let request =
                 ImportReq { number, bookmark: Some(bookmark.clone()), is_last: next.is_none(), events };
             imports.import(request).await.map_err(MigrationRpcError::from_target)?;
+            self.displaced_events += displaced_events;
             if next.is_none() {
                 return Ok(bookmark);
             }
@@ -221,6 +237,17 @@ impl Migration {
         }
         Ok((events, first))
     }
+}
+
+/// Returns how many of `events` cannot keep their position in a cluster whose newest event is at `last_position`,
+/// and advances that past them.
+fn count_displaced(events: &[RecordedEvent], last_position: &mut u64) -> u64 {
+    let mut displaced = 0;
+    for event in events {
+        *last_position = event.commit_position.max(*last_position + 1);
+        displaced += u64::from(*last_position > event.commit_position);
+    }
+    displaced
 }
 
 /// Advances the bookmark to `event`, and returns whether the event should be imported.

@@ -3,5 +3,6 @@
 
 mod migrate;
 mod subscriptions;
+mod virtual_streams;
 
 pub use migrate::EventStoreMigrateArgs;

@@ -6,6 +6,9 @@ pub struct Progress {
     pub number: u64,
     #[prost(message, optional, tag = "2")]
     pub bookmark: ::core::option::Option<Bookmark>,
+    /// The position of the cluster's newest event.
+    #[prost(uint64, tag = "3")]
+    pub last_position: u64,
 }
 /// The last source event that was examined.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

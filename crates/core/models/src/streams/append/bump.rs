@@ -11,7 +11,7 @@ use crate::streams::tables::EVENTS_RECENT;
 pub(crate) fn bump_position(tables: &mut Tables, amount: u64) {
     let mut meta = meta(tables);
     let last = meta.position;
-    meta.position += amount;
+    meta.position = meta.position.max(meta.first_new_position) + amount;
     put_meta(tables, &meta);
     // Each append evicts one recent event, so nothing else would evict those that the gap pushes out.
     let evicted_through = meta.position.saturating_sub(RECENT_EVENTS).min(last);

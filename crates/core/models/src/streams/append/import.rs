@@ -1,9 +1,11 @@
-//! Imports events from another server, preserving their revisions and times. The import's progress is stored
-//! atomically with the events.
+//! Imports events from another server, preserving their positions, revisions and times. The import's progress is
+//! stored atomically with the events.
 //!
 //! Invariants:
 //!
 //! - No event is imported twice, regardless of retries or concurrent importers.
+//! - No event gets a lower position than in the source, and new events follow the source's end. A subscriber
+//!   that resumes with a checkpoint from the source therefore misses nothing.
 //! - No space is reclaimed during an import, because later metadata may make hidden events readable again.
 
 use quorate_store::Tables;
@@ -70,6 +72,9 @@ impl Appender<'_> {
         let progress =
             ImportProgress { number: number + 1, bookmark: import.bookmark.to_vec(), awaited_until };
         self.tables.put(STREAMS_META, KEY, &encode_row(&progress), None);
+        if !planted!(AppendBelowImportedEnd) {
+            self.meta.first_new_position = self.meta.first_new_position.max(import.first_new_position);
+        }
         import.events.iter().for_each(|imported| self.import_event(imported));
         self.flush();
         StreamsResult::Done { position: self.meta.position, revisions: Vec::new() }
@@ -90,7 +95,7 @@ impl Appender<'_> {
 
     fn import_event(&mut self, imported: &ImportedEvent) {
         let ImportedEvent { stream, revision, event, .. } = imported;
-        self.created = imported.created;
+        (self.created, self.position_min) = (imported.created, imported.position);
         if *revision == TOMBSTONE {
             return self.append_tombstone(stream, event);
         }

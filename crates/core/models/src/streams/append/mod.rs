@@ -5,6 +5,7 @@ pub(super) mod bump;
 pub(super) mod import;
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quorate_codec::put_varint;
@@ -119,6 +120,8 @@ pub(super) struct Appender<'a> {
     /// The creation time of the events being written.
     created: u64,
     meta: StreamsMeta,
+    /// The lowest position that the next event may get.
+    position_min: u64,
     /// The stream rows as they are stored.
     loaded: &'a mut LoadedStreams,
     /// The stream rows that the command has changed.
@@ -133,6 +136,7 @@ impl<'a> Appender<'a> {
         Self {
             tables,
             created: timestamps.wall_time.0,
+            position_min: meta.first_new_position,
             meta,
             loaded,
             streams: HashMap::new(),
@@ -385,7 +389,7 @@ impl<'a> Appender<'a> {
 
     /// Appends an event to its stream, to its virtual streams, and to the `extra_streams` virtual streams.
     fn push(&mut self, stream: &Bytes, event: &NewEvent, extra_streams: &[Bytes]) {
-        self.meta.position += 1;
+        self.advance_position();
         let StreamRow { number, count: revision, .. } = *self.entry(stream);
         self.add_to_index(stream);
         let retention = self.add_to_virtual_streams(event.virtual_streams.iter().chain(extra_streams));
@@ -417,7 +421,7 @@ impl<'a> Appender<'a> {
 
     /// Permanently deletes a stream by appending its tombstone.
     fn append_tombstone(&mut self, name: &Bytes, event: &NewEvent) {
-        self.meta.position += 1;
+        self.advance_position();
         let row = self.entry(name);
         row.is_tombstoned = true;
         let number = row.number;
@@ -446,13 +450,34 @@ impl<'a> Appender<'a> {
         let recent = recent_key(number, &event.id);
         self.tables.put(EVENTS_RECENT, &recent, &encode_row(&RecentEvent { revision, position }), None);
         self.tables.put(EVENTS_RECENT, &position_key(position), &recent, None);
-        self.evict_recent(position.saturating_sub(RECENT_EVENTS));
+        self.evict_recent_through(position.saturating_sub(RECENT_EVENTS));
     }
 
-    fn evict_recent(&mut self, position: u64) {
+    fn advance_position(&mut self) {
+        self.meta.position = self.position_min.max(self.meta.position + 1);
+    }
+
+    /// Evicts the recent event at `position`. If that lies in a gap, it evicts two older ones instead, so that
+    /// the table shrinks back to its size although a command's work stays bounded.
+    fn evict_recent_through(&mut self, position: u64) {
+        if position == 0 || self.evict_recent(position) {
+            return;
+        }
+        let mut oldest = Vec::new();
+        self.tables.scan(EVENTS_RECENT, &position_key(0), Some(&position_key(position)), &mut |key, _| {
+            oldest.push(u64::from_be_bytes(key[1..].try_into().expect("the key ends with a position")));
+            if oldest.len() < 2 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        for position in oldest {
+            self.evict_recent(position);
+        }
+    }
+
+    /// Returns whether there was a recent event at `position`.
+    fn evict_recent(&mut self, position: u64) -> bool {
         let key = position_key(position);
         let Some(recent) = self.tables.get(EVENTS_RECENT, &key).map(|entry| entry.row.to_vec()) else {
-            return;
+            return false;
         };
         self.tables.remove(EVENTS_RECENT, &key);
         // A later event may have the same ID.
@@ -463,6 +488,7 @@ impl<'a> Appender<'a> {
         if indexed_position == Some(position) {
             self.tables.remove(EVENTS_RECENT, &recent);
         }
+        true
     }
 
     fn flush(&mut self) {

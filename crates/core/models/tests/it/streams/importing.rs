@@ -1,4 +1,4 @@
-//! Tests that imported events keep their revisions and times.
+//! Tests that imported events keep their positions, revisions and times.
 
 use quorate_models::streams::{ImportedEvent, StreamsImport, TOMBSTONE, import_progress};
 
@@ -8,6 +8,7 @@ fn imported(stream: &str, revision: u64) -> ImportedEvent {
     let (event, virtual_streams_if_new) = (event(revision), vec![name("$streams")]);
     ImportedEvent {
         stream: name(stream),
+        position: 0,
         revision,
         created: 7,
         event,
@@ -21,6 +22,7 @@ fn import(number: u64, is_last: bool, events: impl IntoIterator<Item = ImportedE
         number,
         bookmark: name("here"),
         is_last,
+        first_new_position: 0,
         events: events.into_iter().collect(),
     })
 }
@@ -84,4 +86,26 @@ fn events_hidden_by_old_metadata_are_retained_until_the_import_ends() {
     assert_eq!(outcome, Some(quorate_models::streams::ScavengeOutcome::BlockedByImport));
     machine.apply(&import(1, true, [with_max_count(1, 7)]));
     assert_eq!(machine.scavenge(ScavengeScope::All), 2);
+}
+
+#[test]
+fn imported_events_keep_their_positions_and_new_ones_follow_the_sources_end() {
+    let mut machine = StreamsMachine::new();
+    let at = |position, revision| ImportedEvent { position, ..imported("a", revision) };
+    let batch = |number, first_new_position, events: Vec<_>| {
+        Command::Import(StreamsImport { number, is_last: true, first_new_position, events, ..Default::default() })
+    };
+    // The events of an explicit transaction share their commit position.
+    machine.apply(&batch(0, 1 << 32, vec![at(100, 0), at(900, 1), at(900, 2)]));
+    machine.apply(&batch(1, 1 << 33, vec![at(5_000_000, 3)]));
+    machine.append(vec![write("a", ExpectedState::Revision(3), [4, 5])]);
+    let from = |position| -> Vec<u64> {
+        let page = machine.read(|tables| read_all(tables, position, 10, false));
+        page.events.iter().map(|stored| stored.position).collect()
+    };
+    assert_eq!(from(0), [100, 900, 901, 5_000_000, 1 << 33, (1 << 33) + 1]);
+    assert_eq!(from(6_000_000), [1 << 33, (1 << 33) + 1], "a checkpoint in a gap resumes at the next event");
+    let retried = machine.append(vec![write("a", ExpectedState::Revision(0), [1])]);
+    assert!(matches!(retried, StreamsResult::Done { position: 900, .. }), "{retried:?}");
+    assert!(decode(&encode(&batch(2, u64::MAX, Vec::new()))).is_err());
 }

@@ -35,6 +35,7 @@ pub struct ReferenceStreams {
     /// The positions of the events in each virtual stream.
     pub virtual_streams: BTreeMap<Bytes, Vec<u64>>,
     pub position: u64,
+    first_new_position: u64,
     /// The wall clock time of the command being applied.
     now: u64,
     /// The number of import batches applied.
@@ -111,7 +112,7 @@ impl ReferenceStreams {
                 if let Some(rejection) = check_expected_state(self.streams.get(stream), *expected) {
                     return StreamsResult::Rejected { part: AppendPart::Write(0), rejection };
                 }
-                self.position += 1;
+                self.position = self.first_new_position.max(self.position + 1);
                 self.streams.entry(stream.clone()).or_default().tombstoned = true;
                 self.add_to_virtual_streams(&event.virtual_streams);
                 self.hide_metadata_of(stream);
@@ -197,7 +198,7 @@ impl ReferenceStreams {
                 };
                 return StreamsResult::Rejected { part: AppendPart::Write(index), rejection };
             }
-            updated.position += 1;
+            updated.position = imported.position.max(updated.position + 1);
             if imported.revision == TOMBSTONE {
                 stream.tombstoned = true;
                 updated.add_to_virtual_streams(&imported.event.virtual_streams);
@@ -226,6 +227,7 @@ impl ReferenceStreams {
             updated.apply_metadata(imported.metadata_for.as_ref());
         }
         let awaited_until = if import.is_last { 0 } else { self.now + IMPORT_TIMEOUT_NANOS };
+        updated.first_new_position = self.first_new_position.max(import.first_new_position);
         *self = Self { imports: self.imports + 1, awaited_until, ..updated };
         StreamsResult::Done { position: self.position, revisions: Vec::new() }
     }
@@ -302,7 +304,7 @@ impl ReferenceStreams {
         }
         let is_new = last(stream).is_none();
         for (number, event) in write.events.iter().enumerate() {
-            self.position += 1;
+            self.position = self.first_new_position.max(self.position + 1);
             let position = self.position;
             let stream = self.streams.entry(write.stream.clone()).or_default();
             stream.events.push((event.id, position));
