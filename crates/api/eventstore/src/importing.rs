@@ -63,7 +63,9 @@ pub fn is_importable(stream: &str) -> bool {
 
 fn check_position(position: u64) -> Result<u64, EventStoreError> {
     if position > SOURCE_POSITION_MAX {
-        return Err(EventStoreError::invalid(format!("cannot import position {position}, which exceeds 2^61")));
+        return Err(EventStoreError::invalid(format!(
+            "cannot import position {position}, which exceeds 2^61"
+        )));
     }
     Ok(position)
 }

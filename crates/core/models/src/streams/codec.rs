@@ -295,7 +295,9 @@ fn upload(input: &mut Input<'_>, kind: u8) -> Result<UploadCommand, DecodeError>
 
 fn imported_position(input: &mut Input<'_>) -> Result<u64, DecodeError> {
     match input.varint("a position")? {
-        value if value > IMPORTED_REVISION_MAX => Err(DecodeError::InvalidValue { what: "a position", value }),
+        value if value > IMPORTED_REVISION_MAX => {
+            Err(DecodeError::InvalidValue { what: "a position", value })
+        }
         position => Ok(position),
     }
 }

@@ -195,7 +195,13 @@ impl StreamsWorkload {
             metadata_for: Some(LimitsUpdate { stream: stream.clone(), limits }),
         });
         let events = events.collect();
-        StreamsImport { number, bookmark: Bytes::new(), is_last: !self.rng.one_in(4), first_new_position: 20 * first + 30, events }
+        StreamsImport {
+            number,
+            bookmark: Bytes::new(),
+            is_last: !self.rng.one_in(4),
+            first_new_position: 20 * first + 30,
+            events,
+        }
     }
 
     /// Refreshes the client's state from a member's tables, as a consumer's call does before it sends a

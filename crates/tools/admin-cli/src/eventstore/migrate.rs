@@ -97,7 +97,14 @@ impl EventStoreMigrateArgs {
             RemoteCluster::parse(&self.from).context("--from")?,
             RemoteCluster::parse(&self.to).context("--to")?,
         );
-        let mut migration = Migration { from, to, attempts_left: 0, last_report_at: Instant::now(), links: NewestLinks::default(), displaced_events: 0 };
+        let mut migration = Migration {
+            from,
+            to,
+            attempts_left: 0,
+            last_report_at: Instant::now(),
+            links: NewestLinks::default(),
+            displaced_events: 0,
+        };
         let runtime = process::runtime()?;
         loop {
             match runtime.block_on(migration.attempt(self.groups)) {

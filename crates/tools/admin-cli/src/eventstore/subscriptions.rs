@@ -4,7 +4,9 @@ use anyhow::bail;
 use quorate::client::Channel;
 use quorate_api_eventstore::is_importable;
 use quorate_command::remote::RemoteCluster;
-use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::all_options::{AllOption, FilterOption};
+use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::all_options::{
+    AllOption, FilterOption,
+};
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::stream_options::RevisionOption;
 use quorate_eventstore_wire::eventstore::persistent_subscriptions::group_options::{
     AllOptions, StreamOption, StreamOptions,
@@ -38,7 +40,10 @@ enum Continuation {
 }
 
 /// Creates each subscription that can be migrated, and returns one report line per subscription.
-pub(super) async fn migrate_subscriptions(from: &mut RemoteCluster, target: Channel) -> anyhow::Result<String> {
+pub(super) async fn migrate_subscriptions(
+    from: &mut RemoteCluster,
+    target: Channel,
+) -> anyhow::Result<String> {
     let subscriptions = list_subscriptions(from).await?;
     let (source, mut report) = (from.connect().await?, String::new());
     let config = match subscriptions.iter().any(|subscription| subscription.event_source == ALL) {
@@ -113,7 +118,9 @@ fn continue_in_all(subscription: &SubscriptionInfo, config: &Value) -> Continuat
         return Continuation::LeftOut("the source does not reveal its filter");
     };
     let start = first_undelivered(subscription, parse_position);
-    let at = |position| AllOption::Position(AllStreamPosition { commit_position: position, prepare_position: position });
+    let at = |position| {
+        AllOption::Position(AllStreamPosition { commit_position: position, prepare_position: position })
+    };
     let all_option = Some(start.map_or(AllOption::End(Empty {}), at));
     let source = StreamOption::All(AllOptions { all_option, filter_option: Some(filter) });
     let description = start.map_or("the end".to_owned(), |position| format!("position {position}"));
@@ -137,7 +144,8 @@ fn find_filter(config: &Value, group: &str) -> Option<FilterOption> {
     fn text<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
         field(object, name)?.as_str()
     }
-    let is_wanted = |entry: &&Value| text(entry, "stream") == Some(ALL) && text(entry, "group") == Some(group);
+    let is_wanted =
+        |entry: &&Value| text(entry, "stream") == Some(ALL) && text(entry, "group") == Some(group);
     let entry = field(config, "entries")?.as_array()?.iter().find(is_wanted)?;
     let Some(filter) = field(entry, "filter").filter(|filter| !filter.is_null()) else {
         return Some(FilterOption::NoFilter(Empty {}));
@@ -153,7 +161,11 @@ fn find_filter(config: &Value, group: &str) -> Option<FilterOption> {
         "eventtype" => Filter::EventType(expression),
         _ => return None,
     };
-    Some(FilterOption::Filter(FilterOptions { filter: Some(filter), window: None, checkpoint_interval_multiplier: 1 }))
+    Some(FilterOption::Filter(FilterOptions {
+        filter: Some(filter),
+        window: None,
+        checkpoint_interval_multiplier: 1,
+    }))
 }
 
 /// Lists the subscriptions of the source cluster. Only its leader knows them.
@@ -211,7 +223,9 @@ mod tests {
             { "stream": "$all", "group": "odd", "filter": { "context": "other", "type": "regex", "data": "a" } },
         ] });
         assert_eq!(find_filter(&config, "all"), Some(FilterOption::NoFilter(Empty {})));
-        let Some(FilterOption::Filter(orders)) = find_filter(&config, "orders") else { panic!("it has a filter") };
+        let Some(FilterOption::Filter(orders)) = find_filter(&config, "orders") else {
+            panic!("it has a filter")
+        };
         let prefixes = Expression { regex: String::new(), prefix: vec!["a".to_owned(), "b".to_owned()] };
         assert_eq!(orders.filter, Some(Filter::StreamIdentifier(prefixes)));
         assert_eq!((find_filter(&config, "odd"), find_filter(&config, "missing")), (None, None));

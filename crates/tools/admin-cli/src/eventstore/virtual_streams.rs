@@ -29,7 +29,10 @@ pub(super) async fn read_event(
 ) -> Result<Option<RecordedEvent>, tonic::Status> {
     let stream_identifier = Some(StreamIdentifier { stream_name: stream.to_owned().into() });
     let options = read_req::Options {
-        stream_option: Some(StreamOption::Stream(StreamOptions { stream_identifier, revision_option: Some(revision) })),
+        stream_option: Some(StreamOption::Stream(StreamOptions {
+            stream_identifier,
+            revision_option: Some(revision),
+        })),
         read_direction: ReadDirection::Backwards.into(),
         count_option: Some(CountOption::Count(1)),
         filter_option: Some(FilterOption::NoFilter(Empty {})),
@@ -51,7 +54,11 @@ pub(super) async fn read_event(
 }
 
 /// Returns the content of the link at `revision`, which names the event that it refers to.
-pub(super) async fn read_link(cluster: &Channel, stream: &str, revision: u64) -> Result<Option<Bytes>, tonic::Status> {
+pub(super) async fn read_link(
+    cluster: &Channel,
+    stream: &str,
+    revision: u64,
+) -> Result<Option<Bytes>, tonic::Status> {
     Ok(read_event(cluster, stream, RevisionOption::Revision(revision)).await?.map(|link| link.data))
 }
 
@@ -81,7 +88,8 @@ impl NewestLinks {
     pub async fn report_differences(&self, target: &Channel) -> anyhow::Result<String> {
         let mut report = String::new();
         for (stream, (revision, link)) in &self.links {
-            let imported = read_link(target, stream, *revision).await.map_err(MigrationRpcError::from_target)?;
+            let imported =
+                read_link(target, stream, *revision).await.map_err(MigrationRpcError::from_target)?;
             if imported.as_ref() != Some(link) {
                 report += &format!(
                     "changed  {stream} has other revisions here; reset the checkpoints of its subscribers\n"

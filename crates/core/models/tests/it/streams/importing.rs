@@ -93,7 +93,13 @@ fn imported_events_keep_their_positions_and_new_ones_follow_the_sources_end() {
     let mut machine = StreamsMachine::new();
     let at = |position, revision| ImportedEvent { position, ..imported("a", revision) };
     let batch = |number, first_new_position, events: Vec<_>| {
-        Command::Import(StreamsImport { number, is_last: true, first_new_position, events, ..Default::default() })
+        Command::Import(StreamsImport {
+            number,
+            is_last: true,
+            first_new_position,
+            events,
+            ..Default::default()
+        })
     };
     // The events of an explicit transaction share their commit position.
     machine.apply(&batch(0, 1 << 32, vec![at(100, 0), at(900, 1), at(900, 2)]));
