@@ -298,7 +298,7 @@ def operations(page):
 @case_for("docs/backup-restore.md")
 def backup_restore(page):
     server = start_single_member()
-    page.run("quorate backup")
+    page.run("quorate backup", expect="intact")
     page.run("snapshot save")
     stop(server)
     for backup in ("all.backup", "backup.db"):
@@ -366,6 +366,16 @@ def from_etcd_3(page):
     )
     page.type(f"quorate server {member_flags(2)} --data-dir m2")
     wait_for_key(page)
+
+
+@case_for("docs/streams-cli.md")
+def streams_cli(page):
+    page.type("quorate dev")
+    wait_for_dev(page)
+    page.run("stream append order-1", expect="0@order-2")
+    page.run("archive-1 -", expect="deleted the stream")
+    page.run("subscription create", expect="deleted the subscription")
+    page.run("projection create", expect="deleted the projection")
 
 
 @case_for("docs/etcd-v2.md")

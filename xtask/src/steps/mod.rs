@@ -52,6 +52,7 @@ pub const DEFAULT: &[Step] = &[
 
 /// The steps that `--full` adds.
 pub const SLOW: &[Step] = &[
+    step("week", "run an operator's week against the remaining server commands", operators_week),
     step("console", "use every page of the console in Chromium", interop::console),
     step("etcd", "compare responses with those of etcd 3.7, field by field", interop::compare_with_etcd),
     step("versions", "run etcd clients 3.4 to 3.7 with TLS, authentication and failures", interop::versions),
@@ -122,9 +123,17 @@ fn commit_seed() -> u64 {
     head.get(..HEX_DIGITS).and_then(|digits| u64::from_str_radix(digits, 16).ok()).unwrap_or(1)
 }
 
-/// Runs `cargo test` and adds up the test runners' counts. A run without any tests is a failure.
 fn workspace_tests(job: &mut Job) -> anyhow::Result<StepOutcome> {
-    job.run(workspace_command("test").arg("--no-fail-fast"))?;
+    run_tests(job, &[])
+}
+
+fn operators_week(job: &mut Job) -> anyhow::Result<StepOutcome> {
+    run_tests(job, &["--test", "it", "--", "--ignored", "operators_week"])
+}
+
+/// Runs `cargo test` and adds up the test runners' counts. A run without any tests is a failure.
+fn run_tests(job: &mut Job, arguments: &[&str]) -> anyhow::Result<StepOutcome> {
+    job.run(workspace_command("test").arg("--no-fail-fast").args(arguments))?;
     let (mut passed, mut ignored) = (0_u64, 0_u64);
     // test result: ok. 12 passed; 0 failed; 1 ignored; 0 measured; 0 filtered out; finished in 0.01s
     for line in job.text().lines().filter_map(|line| line.strip_prefix("test result: ok. ")) {

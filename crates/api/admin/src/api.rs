@@ -8,7 +8,7 @@ use http::header::ORIGIN;
 use http::request::Parts;
 use http::{Method, Request, Response};
 use percent_encoding::percent_decode_str;
-use quorate_admin_wire::{About, AdminError, AuditPage, AuthSetting, ErrorCode, PREFIX};
+use quorate_admin_wire::{About, AdminError, AuditPage, AuthSetting, ErrorCode, PREFIX, ServedApi};
 use quorate_member::MemberHandle;
 use quorate_net::audit::{self, AuditGuard};
 use quorate_net::listener::{
@@ -78,11 +78,18 @@ pub(crate) struct AdminApi {
     policy: PortPolicy,
     /// The monitoring endpoints that the port's own API lacks.
     health_paths: &'static [&'static str],
+    /// The member's APIs, as seen from these ports.
+    served: Arc<[ServedApi]>,
 }
 
 impl AdminApi {
-    pub fn new(state: Arc<AdminState>, policy: PortPolicy, health_paths: &'static [&'static str]) -> Self {
-        Self { state, policy, health_paths }
+    pub fn new(
+        state: Arc<AdminState>,
+        policy: PortPolicy,
+        health_paths: &'static [&'static str],
+        served: Vec<ServedApi>,
+    ) -> Self {
+        Self { state, policy, health_paths, served: served.into() }
     }
 }
 
@@ -151,7 +158,8 @@ impl AdminHandler {
         }
         if path == "about" {
             let version = env!("CARGO_PKG_VERSION").to_owned();
-            return Ok(json_response(&About { version, challenge: state.challenges.issue() }));
+            let (mode, apis) = (state.config.mode, self.api.served.to_vec());
+            return Ok(json_response(&About { version, challenge: state.challenges.issue(), mode, apis }));
         }
         let reservation = state.bodies.reservation();
         let body =

@@ -20,7 +20,7 @@ pub mod overview;
 mod ports;
 pub mod process_metrics;
 mod roles;
-mod start_command;
+pub mod start_command;
 mod status;
 
 pub use config::{AdminConfig, ColoniesPorts};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use http::Request;
-use quorate_admin_wire::Mode;
+use quorate_admin_wire::{Mode, ServedApi};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Api, ApiHandler, ApiKind, ApiSet, BodyBudget, ListenConfig, RequestBody, ResponseFuture, ShutdownSignal,
@@ -24,6 +24,9 @@ struct PortGroup {
     apis: ApiSet,
     /// Whether other hosts can connect to one of the ports.
     is_exposed: bool,
+    /// The number of the first port, or 0 if it has no fixed number, and whether that port uses TLS.
+    port: u16,
+    has_tls: bool,
 }
 
 /// The ports of a server, on which [`Self::serve`] installs the admin API.
@@ -52,7 +55,12 @@ impl AdminPorts {
             let is_exposed = port.address.addr().is_some_and(|addr| !addr.ip().is_loopback());
             match groups.iter_mut().find(|group| group.apis.is_same_set(&port.apis)) {
                 Some(group) => group.is_exposed |= is_exposed,
-                None => groups.push(PortGroup { apis: port.apis.clone(), is_exposed }),
+                None => groups.push(PortGroup {
+                    apis: port.apis.clone(),
+                    is_exposed,
+                    port: port.address.addr().map_or(0, |addr| addr.port()),
+                    has_tls: port.tls.is_some(),
+                }),
             }
         }
         let accepts_certificates = client_tls.client_cert_auth || client_tls.client_cert_optional;
@@ -68,10 +76,25 @@ impl AdminPorts {
             let kinds: Vec<ApiKind> = group.apis.current().iter().filter_map(|api| api.kind()).collect();
             // The console, the monitoring ports and the ports of an embedding program's own API have no kind.
             if let Some(&kind) = kinds.iter().min() {
-                let api = AdminApi::new(Arc::clone(&state), self.policy(kind, group), health_paths(kind));
+                let (policy, served) = (self.policy(kind, group), self.served_apis(group));
+                let api = AdminApi::new(Arc::clone(&state), policy, health_paths(kind), served);
                 group.apis.set_first(Arc::new(api));
             }
         }
+    }
+
+    /// Returns the client APIs of all ports, beginning with those of `own`.
+    fn served_apis(&self, own: &PortGroup) -> Vec<ServedApi> {
+        let mut served = Vec::new();
+        for group in &self.groups {
+            let (port, has_tls, is_this_port) =
+                (group.port, group.has_tls, group.apis.is_same_set(&own.apis));
+            let names = group.apis.current().into_iter().filter_map(|api| api_name(api.kind()?));
+            served.extend(names.map(|name| ServedApi { name: name.to_owned(), port, has_tls, is_this_port }));
+        }
+        served.retain(|api| api.is_this_port || api.port != 0);
+        served.sort_by_key(|api| !api.is_this_port);
+        served
     }
 
     /// Returns the policy of ports whose most capable API is `kind`.
@@ -101,6 +124,18 @@ impl AdminPorts {
             accepts_certificates,
             any_user_sees_status: kind == ApiKind::Etcd3,
         }
+    }
+}
+
+/// Returns the name of a client API, as in the setting `apis`.
+fn api_name(kind: ApiKind) -> Option<&'static str> {
+    match kind {
+        ApiKind::Etcd3 => Some("etcd3"),
+        ApiKind::EventStore => Some("eventstore"),
+        ApiKind::Balsa => Some("balsa"),
+        ApiKind::Etcd2 => Some("etcd2"),
+        ApiKind::Colonies => Some("colonies"),
+        ApiKind::Admin => None,
     }
 }
 

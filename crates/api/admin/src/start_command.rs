@@ -10,7 +10,7 @@ use crate::status::client_urls;
 
 /// The parts of an `http://` or `https://` URL that consists of a host and a port.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SplitUrl<'a> {
+pub struct SplitUrl<'a> {
     pub scheme: &'a str,
     /// An IPv6 address keeps its brackets.
     pub host: &'a str,
@@ -18,6 +18,7 @@ pub(crate) struct SplitUrl<'a> {
 }
 
 impl<'a> SplitUrl<'a> {
+    #[must_use]
     pub fn parse(url: &'a str) -> Option<Self> {
         let (scheme, rest) =
             url.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
@@ -31,16 +32,20 @@ impl<'a> SplitUrl<'a> {
         urls.iter().find_map(|url| Self::parse(url)).unwrap_or_default()
     }
 
-    fn address(self) -> String {
+    /// Returns `HOST:PORT`.
+    #[must_use]
+    pub fn address(self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
-    fn bare_host(self) -> &'a str {
+    #[must_use]
+    pub fn bare_host(self) -> &'a str {
         self.host.trim_matches(['[', ']'])
     }
 
     /// Returns the IP address to listen on, which a host name does not reveal.
-    fn listen_ip(self) -> &'a str {
+    #[must_use]
+    pub fn listen_ip(self) -> &'a str {
         match self.bare_host() {
             "localhost" => "127.0.0.1",
             host if host.parse::<IpAddr>().is_ok() => host,
@@ -48,7 +53,8 @@ impl<'a> SplitUrl<'a> {
         }
     }
 
-    fn listen_url(self) -> String {
+    #[must_use]
+    pub fn listen_url(self) -> String {
         let host = if self.listen_ip() == self.bare_host() { self.host } else { self.listen_ip() };
         format!("{}://{host}:{}", self.scheme, self.port)
     }
@@ -59,7 +65,8 @@ pub(crate) fn scheme(urls: &[String]) -> &str {
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.
-pub(crate) fn quote(word: &str) -> String {
+#[must_use]
+pub fn quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c)) {
         return word.to_owned();
     }

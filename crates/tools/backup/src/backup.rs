@@ -1,44 +1,61 @@
 //! `quorate backup`: saves all data of a running cluster or of a stopped member to a single file.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Read, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context as _, anyhow, bail};
-use clap::Parser;
-use http_body_util::{BodyExt as _, Limited};
-use quorate_admin::backup::{PATH, PAUSED_HEADER};
-use quorate_command::remote::{self, RemoteCluster};
-use quorate_command::{command_line, print, process};
+use anyhow::Context as _;
+use clap::{Parser, Subcommand};
+use quorate_command::connection::{ConnectionArgs, ConnectionSettings, environment};
+use quorate_command::output::JsonArgs;
+use quorate_command::progress::{Progress, format_bytes};
+use quorate_command::remote::RemoteCluster;
+use quorate_command::{ErrorCode, command_line, process};
+use quorate_store::Backup;
+use serde::Serialize;
 
+use crate::download::download;
+use crate::file::{BackupDescription, Input, copy_verified, is_standard_stream};
 use crate::offline::{self, OfflineSource};
-
-/// The maximum length of an error response body that is read.
-const ERROR_BODY_BYTES_MAX: usize = 4096;
+use crate::summary::BackupSummary;
+use crate::verify::VerifyArgs;
 
 /// Back up a running cluster to a file: keys, tree, jobs, streams, persistent subscriptions, users.
 ///
 /// The backup contains every write that was acknowledged before the command started. The cluster continues to
-/// serve requests. Use 'quorate restore' to create a data directory from the backup. Protect the file as you
-/// would a member's data directory.
+/// serve requests. The file is verified and compressed with zstd. Use 'quorate restore' to create a data
+/// directory from it, and protect it as you would a member's data directory.
 ///
 /// With --data-dir, the backup is taken from the directory of a stopped member, which is not modified. It
 /// contains that member's last checkpoint and every later entry of its log, committed or not. It lacks the
 /// writes that the member had not received.
 #[derive(Debug, Parser)]
-#[command(name = "quorate-backup", bin_name = "quorate backup", after_help = remote::HELP)]
+#[command(name = "quorate-backup", bin_name = "quorate backup")]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true
+)]
 pub struct BackupArgs {
-    /// The file to write; an existing file is replaced only after the backup is complete and verified
-    file: PathBuf,
-    /// URL of a member's etcd v3 or Event Store client port; if authentication is enabled, include the
-    /// credentials of a user with full access
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:2379")]
-    #[arg(env = "QUORATE_BACKUP_FROM", hide_env_values = true)]
-    from: String,
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// The file to write, or - for standard output; an earlier backup of the same cluster is replaced once the
+    /// new one is complete
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+    /// Replace the file even if it is not a backup of the same cluster
+    #[arg(long)]
+    overwrite: bool,
+    /// Do not compress the backup
+    #[arg(long)]
+    no_compress: bool,
+    /// A connection string in place of the connection flags, such as esdb://admin:secret@host:2113?tlsCaFile=ca.pem
+    #[arg(long, value_name = "URL", conflicts_with_all = ["endpoints", "context"])]
+    from: Option<String>,
     /// Back up the stopped member with this data directory, instead of a running cluster
-    #[arg(long, value_name = "DIR", conflicts_with = "from")]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["from", "endpoints", "context"])]
     data_dir: Option<PathBuf>,
     /// The stopped member's WAL directory, if it has a separate one
     #[arg(long, value_name = "DIR", requires = "data_dir", conflicts_with = "from")]
@@ -46,65 +63,174 @@ pub struct BackupArgs {
     /// Leave out the log entry with this index and all later ones; see 'quorate dump-log'
     #[arg(long, value_name = "INDEX", requires = "data_dir", conflicts_with = "from")]
     before_index: Option<u64>,
+    #[command(flatten)]
+    output: JsonArgs,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Check every checksum of a backup or an etcd snapshot, and show where it came from.
+    Verify(VerifyArgs),
+}
+
+/// An uncompressed backup that is ready to be read.
+pub(crate) struct BackupSource {
+    /// The endpoint or the data directory, for messages.
+    pub name: String,
+    pub reader: Box<dyn Read>,
+    pub len: Option<u64>,
+    pub description: BackupDescription,
+    /// What the operator should know about its contents.
+    pub notes: Vec<String>,
+}
+
+/// The result of a backup. The field names are those of the `--json` output.
+#[derive(Serialize)]
+struct BackupReport<'a> {
+    file: &'a Path,
+    /// The size of the file, unless it went to standard output.
+    bytes: Option<u64>,
+    uncompressed_bytes: Option<u64>,
+    #[serde(flatten)]
+    summary: BackupSummary,
+    notes: Vec<String>,
 }
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
     command_line::parse_and_run("quorate backup", arguments, |args: BackupArgs| {
-        let mut temp_path = args.file.clone().into_os_string();
-        temp_path.push(".part");
-        let saved = save(&args, temp_path.as_ref());
-        if saved.is_err() {
-            let _ = std::fs::remove_file(&temp_path);
+        match (&args.command, &args.file) {
+            (Some(BackupCommand::Verify(verify)), _) => verify.run(args.output)?,
+            (None, Some(file)) if is_standard_stream(file) => args.write_to_stdout(file)?,
+            (None, Some(file)) => args.write_to_file(file)?,
+            (None, None) => unreachable!("the file is required without a subcommand"),
         }
-        saved
+        Ok(ExitCode::SUCCESS)
     })
 }
 
-fn save(args: &BackupArgs, temp_path: &Path) -> anyhow::Result<ExitCode> {
-    let target = args.file.display();
-    let mut file =
-        create_private_file(temp_path).with_context(|| format!("cannot create {}", temp_path.display()))?;
-    let notes = if let Some(data_dir) = &args.data_dir {
-        process::raise_open_file_limit();
-        let source =
-            OfflineSource { data_dir, wal_dir: args.wal_dir.as_deref(), before_index: args.before_index };
-        let written = offline::write_backup(&source, &mut file);
-        written.with_context(|| format!("cannot back up {} to {target}", data_dir.display()))?
-    } else {
-        let mut from = RemoteCluster::parse(&args.from).context("--from")?;
-        let fetched = process::runtime()?.block_on(download_backup(&mut from, &mut file));
-        fetched.with_context(|| format!("cannot back up {} to {target}", from.host()))?;
-        Vec::new()
-    };
-    let backup = quorate_api_etcd3::migrate::Backup::open(File::open(temp_path)?)?;
-    let (index, bytes) = (backup.meta().applied_index, file.metadata()?.len());
-    backup.verify()?;
-    std::fs::rename(temp_path, &args.file)
-        .with_context(|| format!("cannot rename the backup to {target}"))?;
-    File::open(args.file.with_file_name("."))?.sync_all()?;
-    print::write(format!("wrote    {target}: {bytes} bytes, up to log index {index}\n").as_bytes())?;
-    notes.iter().try_for_each(|note| print::write(format!("note     {note}\n").as_bytes()))?;
-    Ok(ExitCode::SUCCESS)
+impl BackupArgs {
+    fn connection_settings(&self) -> anyhow::Result<ConnectionSettings> {
+        let flags = self.connection.resolve(&environment)?;
+        let Some(url) = &self.from else { return Ok(flags) };
+        let remote = RemoteCluster::parse(url)
+            .map_err(|error| ErrorCode::InvalidArgument.error(format!("--from: {error:#}")))?;
+        let ConnectionSettings { endpoints, tls, user, .. } = remote.settings();
+        // A saved context belongs to another cluster, so none of its credentials may be sent.
+        let (token, server_key) = (environment("QUORATE_TOKEN"), environment("COLONIES_SERVER_PRVKEY"));
+        Ok(ConnectionSettings { endpoints, tls, user, token, server_key, ..flags })
+    }
+
+    fn open_source(&self) -> anyhow::Result<BackupSource> {
+        let created = Some(format!("{:.0}", jiff::Timestamp::now()));
+        let mut source = match &self.data_dir {
+            Some(data_dir) => {
+                process::raise_open_file_limit();
+                let _progress = Progress::spinner("replaying the log");
+                let source = OfflineSource {
+                    data_dir,
+                    wal_dir: self.wal_dir.as_deref(),
+                    before_index: self.before_index,
+                };
+                offline::open(&source).with_context(|| format!("cannot back up {}", data_dir.display()))?
+            }
+            None => {
+                let settings = self.connection_settings()?;
+                let _progress = Progress::spinner("waiting for a checkpoint");
+                download(settings).context("cannot take a backup")?
+            }
+        };
+        source.description.created = created;
+        Ok(source)
+    }
+
+    /// Copies the backup to `out`, which is `file`.
+    fn copy<'a>(
+        &self,
+        file: &'a Path,
+        out: impl std::io::Write + 'static,
+    ) -> anyhow::Result<BackupReport<'a>> {
+        let BackupSource { name, reader, len, description, notes } = self.open_source()?;
+        let progress = Progress::bytes("backing up", len);
+        let compression = Some(&description).filter(|_| !self.no_compress);
+        let summary = copy_verified(progress.count_reads(reader), out, compression, |backup| {
+            self.check_replaceable(file, backup)?;
+            Ok(BackupSummary::new(backup, &description)?)
+        });
+        let summary = summary.with_context(|| format!("cannot back up {name}"))?;
+        Ok(BackupReport { file, bytes: None, uncompressed_bytes: len, summary, notes })
+    }
+
+    /// Protects a file that may be the only copy of another cluster's data, such as the one that was lost.
+    fn check_replaceable(&self, file: &Path, new: &Backup) -> anyhow::Result<()> {
+        if self.overwrite
+            || is_standard_stream(file)
+            || !file.metadata().is_ok_and(|existing| existing.len() > 0)
+        {
+            return Ok(());
+        }
+        let contents = match Input::open(file)?.into_backup(None).map(|old| old.backup.source().cluster) {
+            Ok(cluster) if cluster == new.source().cluster => return Ok(()),
+            Ok(cluster) => format!("is a backup of another cluster, {cluster}"),
+            Err(_) => "exists and is not a backup that this version can read".to_owned(),
+        };
+        let message = format!("{} {contents}; choose another name, or add --overwrite", file.display());
+        Err(ErrorCode::AlreadyExists.error(message).into())
+    }
+
+    fn write_to_stdout(&self, file: &Path) -> anyhow::Result<()> {
+        if std::io::stdout().is_terminal() {
+            return Err(ErrorCode::InvalidArgument
+                .error("standard output is a terminal; redirect it, or name a file")
+                .into());
+        }
+        let report = self.copy(file, std::io::stdout())?;
+        let text = if self.output.json { serde_json::to_string(&report)? + "\n" } else { report.to_text() };
+        let _ = std::io::stderr().write_all(text.as_bytes());
+        Ok(())
+    }
+
+    fn write_to_file(&self, file: &Path) -> anyhow::Result<()> {
+        if file.metadata().is_ok_and(|existing| !existing.is_file()) {
+            let message = format!(
+                "{} is not a regular file; name a file, or write to - and redirect it",
+                file.display()
+            );
+            return Err(ErrorCode::InvalidArgument.error(message).into());
+        }
+        let mut temp_path = file.as_os_str().to_owned();
+        temp_path.push(".part");
+        let temp_path = Path::new(&temp_path);
+        let out = create_private_file(temp_path)
+            .with_context(|| format!("cannot create {}", temp_path.display()))?;
+        let saved = self.copy(file, out.try_clone()?).and_then(|report| {
+            out.sync_all().with_context(|| format!("cannot write {}", temp_path.display()))?;
+            std::fs::rename(temp_path, file)
+                .with_context(|| format!("cannot rename the backup to {}", file.display()))?;
+            Ok(BackupReport { bytes: Some(out.metadata()?.len()), ..report })
+        });
+        let report = saved.inspect_err(|_| drop(std::fs::remove_file(temp_path)))?;
+        File::open(file.with_file_name("."))?.sync_all()?;
+        self.output.print(&report, || report.to_text())
+    }
 }
 
-async fn download_backup(from: &mut RemoteCluster, file: &mut File) -> anyhow::Result<()> {
-    let mut channel = from.connect().await?;
-    let (head, mut body) = channel.post(PATH).await.map_err(|error| anyhow!(error))?.into_parts();
-    if !head.status.is_success() {
-        let message = Limited::new(body, ERROR_BODY_BYTES_MAX).collect().await.unwrap_or_default().to_bytes();
-        bail!("{}: {}", head.status, String::from_utf8_lossy(&message).trim());
-    }
-    if let Some(index) = head.headers.get(PAUSED_HEADER).and_then(|index| index.to_str().ok()) {
-        eprintln!(
-            "warning: apply is paused on this member, so the backup lacks log entry {index} and all later ones"
+impl BackupReport<'_> {
+    fn to_text(&self) -> String {
+        let target = match self.bytes {
+            Some(bytes) => format!("{}: {}", self.file.display(), format_bytes(bytes)),
+            None => "the backup to standard output".to_owned(),
+        };
+        let mut text = format!(
+            "wrote    {target}, up to log index {}\n{}",
+            self.summary.log_index,
+            self.summary.to_text()
         );
+        text.extend(self.notes.iter().map(|note| format!("note     {note}\n")));
+        text
     }
-    while let Some(frame) = body.frame().await {
-        let frame = frame.context("the transfer was interrupted; see the member's log for the cause")?;
-        file.write_all(&frame.into_data().unwrap_or_default())?;
-    }
-    Ok(file.sync_all()?)
 }
 
 /// Creates a file that only its owner can read, because a snapshot contains all values and the password

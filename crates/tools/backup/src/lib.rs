@@ -7,6 +7,11 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+mod download;
 pub mod dump_log;
+mod file;
 mod offline;
 pub mod restore;
+mod start_command;
+mod summary;
+mod verify;

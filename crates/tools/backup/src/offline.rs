@@ -1,14 +1,17 @@
-//! Writes a backup from the data directory of a stopped member.
+//! Reads a backup from the data directory of a stopped member.
 
-use std::fs::File;
-use std::io::Write as _;
+use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::anyhow;
+use bytes::{Buf as _, Bytes};
 use quorate_ids::LogIndex;
 use quorate_member::StoppedMember;
 use quorate_replica::opening::ReplayError;
-use quorate_store::CHUNK_BYTES;
+use quorate_store::{CHUNK_BYTES, CheckpointExport, ExportFile};
+
+use crate::backup::BackupSource;
+use crate::file::BackupDescription;
 
 /// The stopped member to back up.
 pub(crate) struct OfflineSource<'a> {
@@ -18,8 +21,8 @@ pub(crate) struct OfflineSource<'a> {
     pub before_index: Option<u64>,
 }
 
-/// Writes the backup to `file`, and returns notes for the operator about what it contains.
-pub(crate) fn write_backup(source: &OfflineSource<'_>, file: &mut File) -> anyhow::Result<Vec<String>> {
+/// Replays the member's log, and returns the backup of the result.
+pub(crate) fn open(source: &OfflineSource<'_>) -> anyhow::Result<BackupSource> {
     let member = StoppedMember::open(source.data_dir, source.wal_dir)?;
     let (committed, log_end) = member.log().map(|log| (log.committed, log.last))?;
     let last = source.before_index.map_or(log_end, |index| LogIndex(index.saturating_sub(1)));
@@ -29,13 +32,6 @@ pub(crate) fn write_backup(source: &OfflineSource<'_>, file: &mut File) -> anyho
         }
         _ => error.into(),
     })?;
-    file.write_all(&export.backup_header())?;
-    for stored in export.files() {
-        for offset in (0..stored.len).step_by(CHUNK_BYTES) {
-            file.write_all(&export.read_chunk(&stored.name, offset, CHUNK_BYTES)?.bytes)?;
-        }
-    }
-    file.sync_all()?;
     let last = export.meta().applied_index;
     let mut notes = Vec::new();
     if last > committed {
@@ -48,5 +44,42 @@ pub(crate) fn write_backup(source: &OfflineSource<'_>, file: &mut File) -> anyho
     if last < log_end {
         notes.push(format!("entries {} to {log_end} are left out, with any writes in them", last.next()));
     }
-    Ok(notes)
+    let (header, files) = (export.backup_header(), export.files());
+    Ok(BackupSource {
+        name: source.data_dir.display().to_string(),
+        len: Some(header.len() as u64 + files.iter().map(|file| file.len).sum::<u64>()),
+        reader: Box::new(ExportReader { export, files, unread: header, file: 0, offset: 0, _member: member }),
+        description: BackupDescription::default(),
+        notes,
+    })
+}
+
+/// Reads the files of a checkpoint one after another.
+struct ExportReader {
+    export: CheckpointExport,
+    files: Vec<ExportFile>,
+    unread: Bytes,
+    /// The index of the file with the next chunk, and the offset of that chunk.
+    file: usize,
+    offset: u64,
+    /// Keeps a member from starting on the directory.
+    _member: StoppedMember,
+}
+
+impl Read for ExportReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            let Some(file) = self.files.get(self.file) else { return Ok(0) };
+            if self.offset == file.len {
+                (self.file, self.offset) = (self.file + 1, 0);
+                continue;
+            }
+            self.unread =
+                self.export.read_chunk(&file.name, self.offset, CHUNK_BYTES).map_err(io::Error::other)?.bytes;
+            self.offset += self.unread.len() as u64;
+        }
+        let len = buffer.len().min(self.unread.len());
+        self.unread.copy_to_slice(&mut buffer[..len]);
+        Ok(len)
+    }
 }

@@ -17,6 +17,7 @@ use quorate_command::connection::contexts;
 use quorate_command::{command_line, print};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, gateway, init, start};
+use quorate_streams_cli::{projection, stream, subscription};
 
 const ABOUT: &str = "A replicated store that speaks the protocols of the systems people already run";
 
@@ -126,7 +127,10 @@ fn tree() -> Command {
             as_subcommand(cluster::ClusterArgs::command(), "cluster"),
             as_subcommand(migrate::MigrateArgs::command(), "migrate"),
             as_subcommand(backup::BackupArgs::command(), "backup"),
-            as_subcommand(restore::RestoreArgs::command(), "restore"),
+            as_subcommand(restore::RestoreCommand::command(), "restore"),
+            as_subcommand(stream::StreamArgs::command(), "stream"),
+            as_subcommand(subscription::SubscriptionArgs::command(), "subscription"),
+            as_subcommand(projection::ProjectionArgs::command(), "projection"),
             as_subcommand(dump_log::DumpLogArgs::command(), "dump-log"),
             as_subcommand(CompletionsArgs::command(), "completions"),
             as_subcommand(ManArgs::command(), "man"),

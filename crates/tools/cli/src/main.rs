@@ -22,6 +22,7 @@ use quorate_command::connection::contexts;
 use quorate_command::{print, process, version};
 use quorate_ctl as ctl;
 use quorate_servers::{balsa, dev, etcd2, eventstore, gateway, init, server, start};
+use quorate_streams_cli::{projection, stream, subscription};
 
 const USAGE: &str = "Quorate: a replicated store that speaks the protocols of the systems people already run.
 
@@ -44,11 +45,14 @@ Commands:
   audit        show who changed members, users and settings, and who deleted what
   ctl          read and write keys, hold leases and locks; accepts etcdctl's commands
   context      save the endpoints and credentials of a cluster under a name
+  stream       list, append to, read, tail and delete event streams
+  subscription create, inspect, consume and replay persistent subscriptions
+  projection   create, inspect, stop and reset projections
   doctor       diagnose a host or a running cluster, and suggest fixes
   gateway      forward TCP connections to the members of a cluster; accepts etcd's flags
   cluster      show an overview of a cluster: quorate cluster info
   migrate      convert the data directory of a stopped etcd 0.4, 2.x or 3.x (v2 API)
-  backup       back up a running cluster or a stopped member: keys, tree, jobs, streams, users
+  backup       back up a running cluster or a stopped member, or verify a backup
   restore      create a data directory from a backup, a snapshot, or a stopped etcd 3's data
   dump-log     print the log entries in a stopped member's data directory
   completions  print a completion script for bash, zsh or fish
@@ -123,6 +127,9 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         }
         "cluster" => cluster::main(rest),
         "migrate" => migrate::main(rest),
+        "stream" => stream::main(rest),
+        "subscription" => subscription::main(rest),
+        "projection" => projection::main(rest),
         "backup" => backup::main(rest),
         "restore" => restore::main(rest),
         "dump-log" => dump_log::main(rest),
@@ -147,7 +154,8 @@ fn help(topics: &[String]) -> ExitCode {
         }
         Some(
             command @ ("init" | "start" | "colonies" | "context" | "ctl" | "doctor" | "gateway" | "cluster"
-            | "migrate" | "backup" | "restore" | "dump-log" | "completions" | "man"),
+            | "migrate" | "backup" | "restore" | "stream" | "subscription" | "projection"
+            | "dump-log" | "completions" | "man"),
         ) => {
             // 'help ctl get' is equivalent to 'ctl get --help'.
             run(command, &[&topics[1..], &["--help".to_owned()]].concat())

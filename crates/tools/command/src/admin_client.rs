@@ -70,7 +70,8 @@ pub struct MemberConnection {
     pub endpoint: String,
     /// The transport for gRPC and HTTP requests. It adds the user's password or the token to each.
     pub channel: Channel,
-    challenge: String,
+    /// What the member has said about itself.
+    pub about: About,
 }
 
 /// A client of one cluster. Clones share the choice of the endpoint.
@@ -212,9 +213,7 @@ impl AdminClient {
         })?;
         let (status, body) = (response.status(), self.read_body(response).await.unwrap_or_default());
         match serde_json::from_slice(&body) {
-            Ok(About { challenge, .. }) => {
-                Ok(MemberConnection { endpoint: endpoint.to_owned(), channel, challenge })
-            }
+            Ok(about) => Ok(MemberConnection { endpoint: endpoint.to_owned(), channel, about }),
             Err(_) if status == StatusCode::NOT_FOUND || status.is_success() => Err(ErrorCode::WrongEndpoint
                 .error(
                     "this port does not serve the admin API; name a client port of a running Quorate member",
@@ -225,7 +224,7 @@ impl AdminClient {
 
     async fn send_on(
         &self,
-        MemberConnection { endpoint, mut channel, challenge }: MemberConnection,
+        MemberConnection { endpoint, mut channel, about: About { challenge, .. } }: MemberConnection,
         request: &AdminRequest,
     ) -> Result<Response<Incoming>, AdminError> {
         let mut builder = Request::builder().method(&request.method).uri(&request.target);

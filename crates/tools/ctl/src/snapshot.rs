@@ -7,6 +7,7 @@ use anyhow::Context as _;
 use clap::Subcommand;
 use quorate::client::Client;
 use quorate_bolt::snapshot::{self, SnapshotStatus};
+use quorate_command::output::JsonArgs;
 use serde_json::json;
 
 use super::printer::{OutputFormat, Printer};
@@ -48,7 +49,9 @@ impl SnapshotCommand {
                 let database = snapshot::open(&file, true).with_context(|| file.display().to_string())?;
                 print(snapshot::status(&database).with_context(|| file.display().to_string())?, out)
             }
-            Self::Restore(args) => restore::run(&args).map(drop),
+            Self::Restore(args) => {
+                restore::run(&args, JsonArgs { json: matches!(out.output(), OutputFormat::Json) }).map(drop)
+            }
         }
     }
 }

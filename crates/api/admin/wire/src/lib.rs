@@ -32,6 +32,22 @@ pub struct About {
     pub version: String,
     /// The value that a request to this member must sign. It is valid for one request.
     pub challenge: String,
+    #[serde(default)]
+    pub mode: Mode,
+    /// The APIs that the member serves on TCP ports. Those of the port that responded come first.
+    #[serde(default)]
+    pub apis: Vec<ServedApi>,
+}
+
+/// An API and the port on which a member listens for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServedApi {
+    /// `etcd3`, `eventstore`, `etcd2`, `balsa` or `colonies`.
+    pub name: String,
+    pub port: u16,
+    pub has_tls: bool,
+    /// Whether the port that responded serves it. Clients may know that port by another number.
+    pub is_this_port: bool,
 }
 
 /// Returns the text that the key of a Colonies server's owner signs. `target` is the path and the query.

@@ -22,6 +22,14 @@ pub(super) fn default_dir(lookup: EnvLookup<'_>) -> PathBuf {
     }
 }
 
+/// Returns the directory of the server `name`: its subdirectory of `dir`, unless only `dir` itself has data, as
+/// after a restore into it.
+pub(super) fn server_dir(dir: PathBuf, name: &str) -> PathBuf {
+    let own = dir.join(format!("{name}.etcd"));
+    let has_data = |dir: &Path| quorate_server::data_dir::has_quorate_data(dir).unwrap_or(false);
+    if has_data(&dir) && !has_data(&own) { dir } else { own }
+}
+
 /// Refuses the directory of Colonies' Helm chart in a pod whose `preStop` hook may remove it.
 pub(super) fn check_chart_hook(dir: &Path, lookup: EnvLookup<'_>) -> Result<(), String> {
     let is_chart = dir.starts_with(CHART_DIR) && lookup("KUBERNETES_SERVICE_HOST").is_some();

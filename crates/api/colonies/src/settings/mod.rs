@@ -119,7 +119,7 @@ fn read_data_dir(
     });
     data_dir::check_chart_hook(&dir, lookup)?;
     warnings.extend(data_dir::temporary_location_warning(&dir, lookup));
-    Ok(dir.join(format!("{}.etcd", flags.name)))
+    Ok(data_dir::server_dir(dir, &flags.name))
 }
 
 /// Returns the address on which to listen for `--etcdhost`. A host name tells the others where to connect, but

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_interop::{Process, free_ports, http_get, http_send, wait_until};
+use serde_json::Value;
 
 use super::{binary, quorate, scratch};
 
@@ -45,6 +46,30 @@ impl DevCluster {
         let variables = file.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
         let variables: Vec<_> = variables.map(|(name, value)| (name, value.trim_matches('"'))).collect();
         run(&line.split(' ').collect::<Vec<_>>(), &variables)
+    }
+
+    /// Checks that the counters have increased by a million, and that older watches must resynchronize.
+    fn assert_bumped(&self) {
+        let variables = [("QUORATE_ENDPOINTS", &*self.address(0))];
+        let number = |arguments: &[&str], pointer: &str| {
+            let output: Value =
+                serde_json::from_str(&run(arguments, &variables)).expect("the output is JSON");
+            output.pointer(pointer).and_then(Value::as_u64).expect(pointer)
+        };
+        assert_eq!(number(&["ctl", "put", "new", "x", "-w", "json"], "/header/revision"), 1_000_003);
+        assert!(
+            String::from_utf8_lossy(&quorate(&["ctl", "get", "key", "--rev=2"], &variables).stderr)
+                .contains("compacted")
+        );
+        let position = number(&["stream", "append", "stream", "T", "--expect=0", "--json"], "/position");
+        // A subscriber's checkpoint from the lost cluster falls into the gap.
+        let resumed = number(&["stream", "tail", "$all", "--from=5000", "--limit=1", "--json"], "/position");
+        assert!((1_000_001..=position).contains(&resumed), "{resumed}, {position}");
+        let tree = self.address(TREE_PORT_OFFSET);
+        let (_, page) = http_send(&tree, "PUT", "/v2/keys/node", "value=new").expect("the member responds");
+        assert!(page.contains("\"modifiedIndex\":1000002"), "{page}");
+        let (_, page) = http_get(&tree, "/v2/keys/node?wait=true&waitIndex=1").expect("the member responds");
+        assert!(page.contains("\"errorCode\":401"), "{page}");
     }
 
     fn assert_restored(&self) {
@@ -99,8 +124,11 @@ fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
         .expect("the member responds");
     http_send(&first.address(STREAMS_PORT_OFFSET), "PUT", "/subscriptions/stream/kept", "{}")
         .expect("the member responds");
+    run(&["stream", "append", "stream", "T", "--endpoints", &first.address(0)], &[]);
     first.colonies("colonies function exec --func kept --targettype cli");
-    run(&["backup", &file, "--from", &format!("http://{}", first.address(10))], &[]);
+    let piped = quorate(&["backup", "-"], &[("QUORATE_ENDPOINTS", &first.address(10))]);
+    assert!(piped.status.success(), "{piped:?}");
+    std::fs::write(&file, piped.stdout).expect("the file can be written");
     drop(first);
 
     let peer = |number: u16| format!("http://127.0.0.1:{}", port_base + 10 * number - 9);
@@ -111,16 +139,28 @@ fn all_models_are_restored_and_a_corrupt_backup_creates_no_dir() {
         let (name, url) =
             (format!("--name=m{number}"), format!("--initial-advertise-peer-urls={}", peer(number)));
         run(
-            &["restore", &file, "--data-dir", &data_dir, &name, &url, "--initial-cluster", &initial_cluster],
+            &[
+                "restore",
+                &file,
+                "--data-dir",
+                &data_dir,
+                &name,
+                &url,
+                "--initial-cluster",
+                &initial_cluster,
+                "--bump-revision=1000000",
+            ],
             &[],
         );
     }
     let second = DevCluster::start(&dir.join("first"), port_base);
     second.assert_restored();
     second.colonies("colonies process assign");
+    second.assert_bumped();
 
     let bytes = std::fs::read(&file).expect("read the backup");
     std::fs::write(&file, &bytes[..bytes.len() - 1]).expect("the backup can be truncated");
+    assert_eq!(quorate(&["backup", "verify", &file], &[]).status.code(), Some(1));
     let unused_dir = dir.join("never");
     let output = quorate(&["restore", &file, "--data-dir", &unused_dir.display().to_string()], &[]);
     assert!(

@@ -35,7 +35,8 @@ pub fn create_data_and_backup(dir: &Path) {
     let mut cluster = Process::start(&mut command, &dir.join("log")).expect("the process starts");
     cluster.wait_for_output("colonies.env").expect("the cluster starts serving");
     let backup = dir.join("backup").display().to_string();
-    let output = quorate(&["backup", &backup, "--from", &format!("http://127.0.0.1:{port}")], &[]);
+    let output =
+        quorate(&["backup", &backup, "--no-compress", "--from", &format!("http://127.0.0.1:{port}")], &[]);
     assert!(output.status.success(), "{output:?}");
 }
 

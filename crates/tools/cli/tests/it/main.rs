@@ -19,10 +19,12 @@ mod lost_majority;
 mod many_clients;
 mod migrate;
 mod offline;
+mod operators_week;
 mod random_calls;
 mod restore;
 mod snet;
 mod standbys;
+mod streams;
 mod tls;
 mod wall_clock;
 

@@ -80,8 +80,7 @@ fn etcd2_machine_is_restored_from_an_offline_backup() {
     assert!(run(&["dump-log", &data_dir]).contains("tree"));
     run(&["backup", &backup, "--data-dir", &data_dir]);
     std::fs::remove_dir_all(&data_dir).expect("the directory can be removed");
-    let url = format!("--initial-advertise-peer-urls=http://{}", machine.peer);
-    run(&["restore", &backup, "--etcd2", "--data-dir", &data_dir, "--name", "one", &url]);
+    run(&["restore", &backup, "--data-dir", &data_dir]);
     machine.run(&[]).expect("the machine restarts");
     wait_until("the key is restored", || machine.has_value("/key", "kept")).expect("the key is restored");
 }

@@ -90,9 +90,7 @@ fn restored_snapshot_keeps_its_revisions_and_corrupt_files_are_rejected() {
     changed[17_000] ^= 1;
     assert_rejected(&changed, &[], "checksum mismatch");
     assert_rejected(b"nothing", &["--skip-hash-check"], "not an etcd 3 database");
-    let (succeeded, printed) = restore(&file, &dir.join("never"), &["--bump-revision", "5"]);
-    assert!(!succeeded && printed.contains("--mark-compacted"), "{printed}");
-    let (succeeded, printed) =
-        restore(&file, &dir.join("later"), &["--bump-revision", "100", "--mark-compacted"]);
+    assert!(run(&["backup", "verify", &name]).1.contains("an intact etcd snapshot at revision 6"));
+    let (succeeded, printed) = restore(&file, &dir.join("later"), &["--bump-revision", "100"]);
     assert!(succeeded && printed.contains("at revision 106, compacted at 106"), "{printed}");
 }

@@ -87,21 +87,21 @@ fn check_backup_and_restore(
     expected: &str,
 ) -> anyhow::Result<()> {
     let file = scratch.join("backup").display().to_string();
-    for (right, wrong) in [("admin", "ops"), ("changeit", "other"), ("admin:changeit@", "")] {
-        assert_fails(
-            tools,
-            &["backup", &file, "--from", &from.url(1).replacen(right, wrong, 1)],
-            "401 Unauthorized",
-        )?;
+    for (right, wrong, code) in [
+        ("admin", "ops", "permission-denied"),
+        ("changeit", "other", "authentication-failed"),
+        ("admin:changeit@", "", "authentication-required"),
+    ] {
+        assert_fails(tools, &["backup", &file, "--from", &from.url(1).replacen(right, wrong, 1)], code)?;
     }
     quorate(tools, &["backup", &file, "--from", &from.url(1)])?;
     let mut nodes = EventStoreCluster::new(tools, &scratch.join("third"), from.certificates.clone())?;
     drop(from);
-    let (dir, peer) =
-        (nodes.dir.join("data1").display().to_string(), format!("https://127.0.0.1:{}", nodes.port(1, 0)));
-    quorate(tools, &["restore", &file, "--data-dir", &dir, "--initial-advertise-peer-urls", &peer])?;
+    // The third node starts without data, and receives it from the others.
+    for dir in ["data0", "data1"] {
+        quorate(tools, &["restore", &file, "--data-dir", &nodes.dir.join(dir).display().to_string()])?;
+    }
     nodes.start_node(1, &[])?;
-    nodes.wait_until_serving(1)?;
     nodes.start_node(0, &[])?;
     nodes.start_node(2, &["--node-priority=1"])?;
     wait_until("the node with the highest priority is the leader", || nodes.leader() == Some(2))?;
