@@ -64,6 +64,8 @@ impl SimDisk {
         let inode =
             |image: &FileImage| Inode { view: image.clone(), durable: image.clone(), ..Inode::default() };
         state.inodes = snapshot.images.iter().map(|(id, image)| (*id, inode(image))).collect();
+        // The snapshot may come from another disk.
+        state.next_inode = snapshot.images.keys().map(|id| id + 1).fold(state.next_inode, InodeId::max);
         state.epoch += 1;
     }
 }
