@@ -137,8 +137,9 @@ def checks_and_limits() -> None:
     failures = assert_raises(lambda: client.append_records(new, checks), ConsistencyChecksFailedError).failures
     assert [(one.check_index, one.stream_state_failure.actual_state) for one in failures] == [(0, 1), (2, -1)], failures
 
-    for events in [[event() for _ in range(10_001)], [event(data=bytes(2**24 + 1)), event()]]:
-        assert_raises(lambda: client.append_events("large", events=events, **at_any), MaximumAppendSizeExceededError)
+    many, large = [event() for _ in range(10_001)], [event(data=bytes(2**24 + 1)), event()]
+    assert "at most 10000 events" in str(assert_raises(lambda: client.append_events("large", events=many, **at_any), KurrentDBClientError))
+    assert_raises(lambda: client.append_events("large", events=large, **at_any), MaximumAppendSizeExceededError)
     # These events are written to the log in chunks. Sending them twice stores them once.
     events = [event(data=os.urandom(size)) for size in [2**24, 0, 1, 2**18, *[3000] * 300]]
     assert len({client.append_events("large", events=events, **at_any) for _ in range(2)}) == 1

@@ -130,7 +130,7 @@ def sources_and_partitions() -> None:
     for stream, numbers in [("a-1", [0]), ("b-1", range(1, 700)), ("a-2", [700]), ("b-1", [701]), ("a-1", [702])]:
         append(stream, *numbers)
     in_order = "when({$init: () => 0, Added(n, e) { if (e.data.n != n) throw e.bodyRaw; return n + 1 }})"
-    assert http("POST /projections/transient?name=merged", f"fromStreams('$ce-a', 'b-1', 'a-2').{in_order}")[0] == 201
+    assert http("POST /projections/transient?name=merged", f"fromStreams('$ce-a', 'b-1').{in_order}")[0] == 201
     wait_for_value(lambda: json.loads(http("GET /projection/merged")[1])["status"], "Completed/Stopped")
     assert http("GET /projection/merged/result") == (200, "703")
     create("each", f"""fromCategory('a').foreachStream().{COUNT}.when({{$deleted(s, _, name, soft) {{ s.soft = soft }}}})
@@ -144,7 +144,7 @@ def sources_and_partitions() -> None:
     client.tombstone_stream("a-2", current_version=StreamState.ANY)
     wait_for_value(lambda: [state("each", "a-1"), state("each", "a-2")], [{"n": 2, "soft": True}, {"n": 1, "soft": False}])
     for option in ["false", "true"]:
-        create(option, f"options({{$includeLinks: {option}}}); fromAll().when({{$init: () => 0, Rare: n => n + 1}})")
+        create(option, f"options({{$includeLinks: {option}}}); fromAll().when({{$init: () => 0, $any: (n, e) => n + (e.bodyRaw == '0@rare' || e.eventType == 'Rare')}})")
     append("rare", 1, kind="Rare")
     create("linking", "fromStream('rare').when({Rare(s, e) { linkTo('links-1', e) }})")
     wait_for_value(lambda: [state("true"), state("false")], [2, 1])
@@ -204,6 +204,19 @@ def permissions() -> None:
     client.disable_projection("sum")
     client.delete_projection("sum")
     wait_for_value(lambda: "another user's deleted" in http("POST /projections/continuous?name=sum", "fromAll()", OPS)[1], True)
+    # The results of the deleted projection kept-b are where partition b of the projection kept would write.
+    create("kept-b", "fromStream('c-open').when({$any: () => 'first'}).outputState()")
+    wait_for_value(lambda: read("$projections-kept-b-result"), ["first"])
+    client.disable_projection("kept-b")
+    client.delete_projection("kept-b")
+    for name in ["kept", "free"]:
+        query = "fromStreams('c-open', 'in').partitionBy(() => 'b').when({$any: (_, e) => e.eventId}).outputState()"
+        wait_for_value(lambda: http(f"POST /projections/continuous?name={name}", query, OPS)[0], 201)
+    assert_faulted("kept", "results of another projection")
+    assert read("$projections-kept-b-result") == ["first"]
+    wait_for_value(lambda: len(read("$projections-free-b-result")), 5)
+    append("in", 4)
+    wait_for_value(lambda: len(read("$projections-free-b-result")), 6)
     emitting = "fromStream('c-open').when({$any() { emit('c-secret', 'T', {}) }})"
     for name, query in [
         ("sees", f"fromCategory('c').{COUNT}"), ("reads", f"fromStream('c-secret').{COUNT}"), ("writes&emit=1", emitting), ("mute", emitting),

@@ -26,6 +26,7 @@ use quorate_net::listener::ClientCertNames;
 use quorate_net::passwords::basic_auth;
 use quorate_store::Tables;
 
+use super::consistency::ReadConsistency;
 use super::error::{EventStoreError, NOT_READY, TOO_BUSY, UNAUTHENTICATED};
 use super::metadata::metadata_target;
 use super::{CallContext, EventStoreState};
@@ -429,7 +430,7 @@ impl CallContext {
             return Ok(());
         }
         // A permission may have been granted that this node has not applied yet.
-        self.read_index().await?;
+        Box::pin(self.prepare_read(ReadConsistency::LocalWithoutQuorum)).await?;
         let caller = self.refresh_caller(&self.caller)?;
         if self.meets_requirements(&caller, requirements).await? {
             Ok(())

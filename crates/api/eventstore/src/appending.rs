@@ -16,9 +16,7 @@ use quorate_net::listener::BodyReservation;
 use super::access::{ADMINS, Requirement, StreamPermission};
 use super::error::EventStoreError;
 use super::metadata::{limits, metadata_target};
-use super::record::{
-    EventContent, ProposedEvent, is_server_generated, linked_stream, virtual_streams_if_new,
-};
+use super::record::{EventContent, ProposedEvent, is_server_generated, linked_stream};
 use super::write_result::{CommittedWrite, WriteError};
 use super::{CallContext, EventStoreState, RequestMessages, shapes};
 
@@ -101,19 +99,14 @@ pub(super) struct AppendBatch {
 
 impl AppendBatch {
     /// Adds an event, or fails if the append would exceed its limits.
-    pub fn add(
-        &mut self,
-        shared: &EventStoreState,
-        stream: &str,
-        proposed: ProposedEvent,
-    ) -> Result<(), EventStoreError> {
-        let (event, content) = proposed.into_event(stream, shared.config.event_bytes_max)?;
+    pub fn add(&mut self, shared: &EventStoreState, proposed: ProposedEvent) -> Result<(), EventStoreError> {
+        let (event, content) = proposed.into_event(shared.config.event_bytes_max)?;
         self.bytes += event.record.len();
         if self.bytes > shared.config.append_bytes_max {
             return Err(EventStoreError::append_too_large(shared.config.append_bytes_max));
         }
         if self.events.len() == quorate_models::streams::EVENTS_PER_APPEND_MAX {
-            return Err(EventStoreError::too_many_events(shared.config.append_bytes_max));
+            return Err(EventStoreError::too_many_events());
         }
         self.events.push(event);
         self.last = content;
@@ -145,7 +138,7 @@ impl AppendBatch {
             stream: Bytes::copy_from_slice(stream.as_bytes()),
             expected,
             events: self.events,
-            virtual_streams_if_new: virtual_streams_if_new(stream),
+            virtual_streams_if_new: Vec::new(),
             metadata_for: metadata_of.map(|target| LimitsUpdate {
                 stream: Bytes::copy_from_slice(target.as_bytes()),
                 limits: limits(&self.last),
@@ -300,9 +293,9 @@ impl CallContext {
                     self.authorize(&[Requirement::Stream(StreamPermission::Write, stream.clone())]).await?;
                     target = Some((stream, expected));
                 }
-                (Some(append_req::Content::ProposedMessage(event)), Some((stream, _))) => {
+                (Some(append_req::Content::ProposedMessage(event)), Some(_)) => {
                     let append_req::ProposedMessage { id, metadata, custom_metadata, data } = event;
-                    batch.add(self, stream, ProposedEvent { id, metadata, custom: custom_metadata, data })?;
+                    batch.add(self, ProposedEvent { id, metadata, custom: custom_metadata, data })?;
                     batch.reserve_memory(self).await?;
                 }
                 _ => {

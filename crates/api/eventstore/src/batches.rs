@@ -145,7 +145,7 @@ impl CallContext {
             let proposed = ProposedEvent { id, metadata, custom: custom_metadata, data };
             let yields = pending.batch.bytes() / YIELD_BYTES;
             if pending.error.is_none() {
-                pending.error = pending.batch.add(self, &pending.stream, proposed).err();
+                pending.error = pending.batch.add(self, proposed).err();
             }
             if pending.batch.bytes() / YIELD_BYTES > yields {
                 tokio::task::yield_now().await;

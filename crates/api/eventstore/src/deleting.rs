@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::streams::delete_req::options::ExpectedStreamRevision;
 use quorate_eventstore_wire::eventstore::streams::{DeleteReq, DeleteResp, delete_resp};
 use quorate_models::streams::{
-    AppendCommand, AppendPart, AppendRejection, Command, DELETED, ExpectedState, NewEvent, StreamCheck,
+    AppendCommand, AppendPart, AppendRejection, Command, ExpectedState, NewEvent, StreamCheck,
 };
 use quorate_net::grpc;
 
@@ -82,12 +82,11 @@ impl CallContext {
         check_not_reserved(stream)?;
         let requirements = [Requirement::Stream(StreamPermission::Delete, stream.to_owned())];
         for _ in 0..ATTEMPTS_MAX {
-            // Whatever the expected state, a stream that never existed cannot be deleted.
+            // Whatever the expected state, a stream that never had events or metadata cannot be deleted.
             let checks = [ExpectedState::EverExisted, expected]
                 .map(|expected| StreamCheck { stream: Bytes::copy_from_slice(stream.as_bytes()), expected });
             let checks = checks.to_vec();
-            let append =
-                AppendCommand { writes: vec![self.truncation_write(stream, DELETED).await?], checks };
+            let append = AppendCommand { writes: vec![self.deletion_write(stream).await?], checks };
             match self.write(&requirements, &Command::Append(append)).await {
                 Ok(committed) => return Ok(committed.position),
                 Err(WriteError::Conflict { part: AppendPart::Check(_), rejection }) => {

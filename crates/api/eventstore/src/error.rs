@@ -17,8 +17,8 @@ pub(super) const UNIMPLEMENTED: Status = Status::new(
 );
 pub(super) const NO_PROJECTIONS: Status = Status::new(
     Code::Unimplemented,
-    "this node was started without projections (--run-projections); the streams of the system \
-     projections ($ce-, $et-, $streams, ...) are always available",
+    "this node was started without user-defined projections (--run-projections); the system projections \
+     are always available",
 );
 /// Returned while there are no accounts against which to authenticate, among other cases.
 pub(super) const NOT_READY: Status = Status::new(Code::Unavailable, "Server Is Not Ready");
@@ -117,16 +117,12 @@ impl EventStoreError {
             .with_trailer("maximum-append-size", bytes_max)
     }
 
-    /// Returns the error for too many events. It is reported as a size error, which clients know how to
-    /// handle.
-    pub fn too_many_events(bytes_max: usize) -> Self {
-        let mut error = Self::append_too_large(bytes_max);
-        let message = format!(
-            "Maximum Append Size of {EVENTS_PER_APPEND_MAX} events Exceeded: split them into several \
-                 appends."
-        );
-        error.status.message = message.into();
-        error
+    /// Returns the error for too many events. It is not a size error, for which clients would replace the
+    /// message with one that names the limit in bytes.
+    pub fn too_many_events() -> Self {
+        Self::invalid(format!(
+            "an append may have at most {EVENTS_PER_APPEND_MAX} events; split them into several appends"
+        ))
     }
 
     pub fn event_too_large(id: &str, bytes: usize, bytes_max: usize) -> Self {

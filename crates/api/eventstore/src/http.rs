@@ -104,11 +104,11 @@ impl EventStoreState {
             ("streams", _) => Ok(call.handle_atom_request(request).await),
             ("gossip", _) if call.caller.is_anonymous() => Ok(unauthorized()),
             ("gossip", &Method::GET) if request.uri().path() == "/gossip" => {
-                Ok(call.gossip_response(request.uri().query().unwrap_or_default()))
+                Ok(call.gossip_response(request.uri().query().unwrap_or_default()).await)
             }
             ("users", _) => call.users_page(request).await,
             ("admin", _) => call.admin_page(&request).await,
-            ("stats", &Method::GET) => call.stats_page(request.uri().path()).await,
+            ("stats", &Method::GET) => Box::pin(call.stats_page(request.uri())).await,
             ("metrics", &Method::GET) => call.metrics_page().await,
             ("projections", _) => Box::pin(call.handle_projections_request(request)).await,
             ("projection", _) => Box::pin(call.handle_projection_request(request)).await,
@@ -145,7 +145,7 @@ impl EventStoreState {
             }
             "/ping" => json_page(&ping_page()),
             "/info" => json_page(&self.info()),
-            "/gossip" if self.config.clients.anonymous_gossip => self.gossip_response(query),
+            "/gossip" if self.config.clients.anonymous_gossip => self.gossip_response(query).await,
             bootstrap::PATH => {
                 reply(StatusCode::OK, JSON, serde_json::to_vec(&self.bootstrap_state()).unwrap_or_default())
             }
@@ -168,7 +168,8 @@ impl EventStoreState {
         self.has_served.fetch_or(is_ready, Ordering::Relaxed) || is_ready
     }
 
-    fn gossip_response(&self, query: &str) -> Response<Body> {
+    async fn gossip_response(&self, query: &str) -> Response<Body> {
+        Box::pin(self.refresh_peer_positions()).await;
         json_page(&self.gossip_page(query_parameter(query, "format") == Some("json")))
     }
 
@@ -187,14 +188,17 @@ impl EventStoreState {
     }
 
     /// Builds the gossip page. `is_legacy` selects the format that legacy TCP clients expect.
-    fn gossip_page(&self, is_legacy: bool) -> Value {
+    pub(super) fn gossip_page(&self, is_legacy: bool) -> Value {
         let (nodes, status) = (self.nodes(), self.handle.status());
         let time = jiff::Timestamp::now().to_string();
-        let position = quorate_models::streams::last_position(&self.handle.store().read());
+        let own_position = quorate_models::streams::last_position(&self.handle.store().read());
 
         let member = |node: &NodeInfo| {
             let NodeInfo { clients, internal: inner, peers, .. } = node;
             let (plain, secure) = (node.tcp_port.unwrap_or(0), node.secure_tcp_port.unwrap_or(0));
+            let is_own = node.id == self.handle.identity().member;
+            let position = if is_own { Some(own_position) } else { self.statistics.peer_position(node.id) };
+            let position = position.map_or(-1, u64::cast_signed);
             let mut page = json!({
                 "instanceId": id_text(&node.instance_id()),
                 "timeStamp": time,
@@ -226,7 +230,7 @@ impl EventStoreState {
     }
 }
 
-fn state_name(state: VNodeState, is_legacy: bool) -> &'static str {
+pub(super) fn state_name(state: VNodeState, is_legacy: bool) -> &'static str {
     match state {
         VNodeState::Leader if is_legacy => "Master",
         VNodeState::Follower if is_legacy => "Slave",

@@ -17,8 +17,9 @@ use super::appending::stream_name_of;
 use super::deleting::TOMBSTONE_EVENT_TYPE;
 use super::error::EventStoreError;
 use super::metadata::{limits, metadata_target};
-use super::record::{ProposedEvent, is_server_generated, is_virtual_stream, virtual_streams_if_new};
+use super::record::{ProposedEvent, is_server_generated};
 use super::render::NANOS_PER_TICK;
+use super::virtual_streams::{ALL_STREAMS, is_virtual_stream};
 use super::write_result::WriteError;
 use super::{CallContext, RequestMessages, read_unary};
 
@@ -81,7 +82,7 @@ fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<Import
     let ticks = metadata.get("created").and_then(|ticks| ticks.parse::<i64>().ok());
     let ticks = ticks.ok_or_else(|| EventStoreError::missing_metadata("created"))?;
     let (event, content) =
-        ProposedEvent { id, metadata, custom: custom_metadata, data }.into_event(&name, bytes_max)?;
+        ProposedEvent { id, metadata, custom: custom_metadata, data }.into_event(bytes_max)?;
     // Early versions used 32-bit revisions.
     let is_tombstone = content.kind() == TOMBSTONE_EVENT_TYPE && stream_revision >= i32::MAX as u64;
     Ok(ImportedEvent {
@@ -89,7 +90,7 @@ fn to_imported_event(recorded: RecordedEvent, bytes_max: usize) -> Result<Import
         revision: if is_tombstone { TOMBSTONE } else { stream_revision },
         created: ticks.max(0).saturating_mul(NANOS_PER_TICK.cast_signed()).cast_unsigned(),
         event,
-        virtual_streams_if_new: virtual_streams_if_new(&name),
+        virtual_streams_if_new: Vec::new(),
         metadata_for: metadata_target(&name)
             .map(|target| LimitsUpdate { stream: target.to_owned().into(), limits: limits(&content) }),
         stream: name.into(),
@@ -100,7 +101,7 @@ impl CallContext {
     pub(super) async fn import_progress(&self) -> Result<Bytes, EventStoreError> {
         self.authorize(&IMPORT_REQUIREMENTS).await?;
         self.read_index().await?;
-        let has_streams = self.stream_row("$streams").await?.is_some();
+        let has_streams = self.stream_row(ALL_STREAMS).await?.is_some();
         let progress = import_progress(&self.handle.store().read());
         if progress.number == 0 && has_streams {
             let message = "the cluster already has streams; events can be imported only into a new cluster";

@@ -2,8 +2,8 @@
 //! HTTP.
 //!
 //! Any node accepts any call. Writes are forwarded to the leader, and reads are served locally once every
-//! previously acknowledged write is visible. Clients are therefore never redirected, whatever their node
-//! preference.
+//! previously acknowledged write is visible, as long as there is a quorum (`consistency`). Clients are
+//! therefore never redirected, whatever their node preference.
 //!
 //! Invariants:
 //! - An append is acknowledged only after it is committed.
@@ -23,6 +23,8 @@ mod atom;
 mod audit;
 mod batches;
 pub mod bootstrap;
+mod computed_streams;
+mod consistency;
 mod deleting;
 mod error;
 mod filter;
@@ -46,10 +48,12 @@ mod sessions;
 #[cfg(feature = "settings")]
 pub mod settings;
 mod shapes;
+mod statistics;
 mod subscribing;
 mod subscriptions;
 mod tcp;
 mod users;
+mod virtual_streams;
 mod write_result;
 
 use std::ops::Deref;
@@ -72,6 +76,7 @@ use quorate_replica::RequestError;
 use tokio::sync::Notify;
 
 use self::access::{AclCache, Caller, Credentials};
+use self::consistency::ReadConsistency;
 use self::error::{EventStoreError, UNIMPLEMENTED};
 use self::response_budget::ResponseBudget;
 
@@ -104,6 +109,8 @@ pub struct Config {
     /// The client addresses of the nodes, by member name. A member that is not listed is advertised at its
     /// client URL.
     pub nodes: Vec<NodeAddress>,
+    /// The data directory, whose disk `/stats` reports on.
+    pub data_dir: Option<std::path::PathBuf>,
     /// The memory budget for request bodies.
     pub bodies: BodyBudget,
     /// Whether to serve no requests until authentication is enabled in the cluster.
@@ -142,6 +149,7 @@ impl Default for Config {
             event_bytes_max: 16 << 20,
             append_bytes_max: COMMAND_BYTES_MAX,
             nodes: Vec::new(),
+            data_dir: None,
             bodies: BodyBudget::default(),
             requires_auth: false,
             has_tls: false,
@@ -169,10 +177,16 @@ struct EventStoreState {
     renewal: subscriptions::SessionRenewal,
     http_consumers: subscriptions::HttpConsumers,
     rates: subscriptions::SettlementRates,
+    latencies: subscriptions::AckLatencies,
+    statistics: statistics::StatisticsState,
+    tcp_connections: tcp::TcpConnections,
+    computed_revisions: computed_streams::ComputedRevisions,
     passwords: PasswordHasher,
     acls: AclCache,
     /// Set once the node has first been able to serve calls.
     has_served: AtomicBool,
+    rules: virtual_streams::rules::CachedRules,
+    quorum_loss: consistency::QuorumLoss,
     log_limiter: LogRateLimiter,
     /// Wakes the task that carries out scavenges.
     scavenge_started: Notify,
@@ -212,9 +226,15 @@ impl EventStore {
             renewal: subscriptions::SessionRenewal::default(),
             http_consumers: subscriptions::HttpConsumers::default(),
             rates: subscriptions::SettlementRates::default(),
+            latencies: subscriptions::AckLatencies::default(),
+            statistics: statistics::StatisticsState::default(),
+            tcp_connections: tcp::TcpConnections::default(),
+            computed_revisions: computed_streams::ComputedRevisions::default(),
             passwords: PasswordHasher::new(COST_DEFAULT),
             acls: AclCache::default(),
             has_served: AtomicBool::new(false),
+            rules: virtual_streams::rules::CachedRules::default(),
+            quorum_loss: consistency::QuorumLoss::default(),
             log_limiter: LogRateLimiter::default(),
             scavenge_started: Notify::new(),
             leadership: leadership::LeadershipState::default(),
@@ -247,6 +267,7 @@ impl Api for EventStore {
             tokio::spawn(Arc::clone(&self.shared).lead_by_priority(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).measure_rates(stopping.clone()));
             tokio::spawn(Arc::clone(&self.shared).run_scavenges(stopping.clone()));
+            tokio::spawn(Arc::clone(&self.shared).watch_quorum(stopping.clone()));
             Arc::clone(&self.shared).run_projections(stopping.clone());
         });
         Arc::new(EventStoreHandler { shared: Arc::clone(&self.shared), stopping: stopping.clone() })
@@ -369,7 +390,9 @@ impl CallContext {
             _ if self.is_denied_everything() => Err(EventStoreError::access_denied()),
             GOSSIP_METHOD if self.caller.is_anonymous() => Err(EventStoreError::access_denied()),
             GOSSIP_METHOD => Ok(grpc::framed(&self.gossip())),
-            "/event_store.client.streams.Streams/Read" => return self.read(messages, stopping).await,
+            "/event_store.client.streams.Streams/Read" => {
+                return self.read(messages, ReadConsistency::from_headers(&head.headers), stopping).await;
+            }
             "/event_store.client.streams.Streams/BatchAppend" => {
                 return self.append_batches(messages, stopping);
             }

@@ -54,6 +54,21 @@ impl EventStoreState {
         name: &str,
         truncate_before: u64,
     ) -> Result<StreamWrite, EventStoreError> {
+        self.metadata_write(name, truncate_before, |_| true).await
+    }
+
+    /// Returns the metadata write that soft-deletes a stream. As in Event Store, a recreated stream does not
+    /// inherit limits or custom metadata. It does keep its ACL, so that a deletion cannot open it to others.
+    pub(super) async fn deletion_write(&self, name: &str) -> Result<StreamWrite, EventStoreError> {
+        self.metadata_write(name, DELETED, |property| property == "$acl").await
+    }
+
+    async fn metadata_write(
+        &self,
+        name: &str,
+        truncate_before: u64,
+        is_preserved: fn(&str) -> bool,
+    ) -> Result<StreamWrite, EventStoreError> {
         let meta_name = format!("$${name}");
         let metadata_row = self.stream_row(&meta_name).await?;
         let last = metadata_row.as_ref().and_then(|metadata_row| metadata_row.count.checked_sub(1));
@@ -63,6 +78,7 @@ impl EventStoreState {
         };
         let truncate_before = to_raw_value(&truncate_before).expect("a number is serializable");
         let mut fields = content.as_ref().and_then(|content| json::fields(&content.data)).unwrap_or_default();
+        fields.retain(|property, _| is_preserved(property));
         fields.insert(TRUNCATE_BEFORE.to_owned(), &truncate_before);
         // If the old metadata had an unparsable ACL, keep denying access: an ACL that is not an object has
         // that effect.

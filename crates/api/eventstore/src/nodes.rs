@@ -15,7 +15,7 @@ use super::render::NANOS_PER_TICK;
 use super::{EventStoreState, VERSION};
 
 /// The index of the first log entry of every cluster.
-const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
+pub(super) const BOOTSTRAP_INDEX: LogIndex = LogIndex(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HostPort {

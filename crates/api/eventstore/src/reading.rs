@@ -15,11 +15,14 @@ use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
 
 use super::access::{Requirement, StreamPermission};
 use super::appending::stream_name_of;
+use super::computed_streams::ComputedEvent;
+use super::consistency::ReadConsistency;
 use super::error::EventStoreError;
 use super::filter::EventFilter;
 use super::loading::LoadedEvent;
 use super::metadata::metadata_target;
 use super::render::EventFormat;
+use super::virtual_streams::indexes::check_not_index;
 use super::{CallContext, RequestMessages, read_unary};
 
 /// The number of events looked up at a time.
@@ -65,10 +68,12 @@ pub(super) struct ReadRequest {
     reports_bounds: bool,
 }
 
+fn invalid_options() -> EventStoreError {
+    EventStoreError::invalid("The combination of options is invalid")
+}
+
 impl ReadRequest {
-    fn new(request: ReadReq) -> Result<Self, EventStoreError> {
-        let invalid_options = || EventStoreError::invalid("The combination of options is invalid");
-        let options: read_req::Options = request.options.ok_or_else(invalid_options)?;
+    fn new(options: read_req::Options) -> Result<Self, EventStoreError> {
         let backwards = options.read_direction == ReadDirection::Backwards as i32;
         let filter = match options.filter_option {
             Some(FilterOption::Filter(filter)) => Some(EventFilter::from_options(filter)?),
@@ -132,28 +137,38 @@ pub(super) fn read_response(content: read_resp::Content) -> bytes::Bytes {
 }
 
 impl CallContext {
+    /// Authorizes and parses a request, and checks that its stream can be read.
+    async fn accept_read(
+        &self,
+        request: ReadReq,
+        consistency: ReadConsistency,
+    ) -> Result<ReadRequest, EventStoreError> {
+        let options = request.options.ok_or_else(invalid_options)?;
+        if matches!(options.filter_option, Some(FilterOption::Filter(_))) {
+            // Parsing compiles the filter.
+            self.authorize(&[Requirement::Stream(StreamPermission::Read, ALL.to_owned())]).await?;
+        }
+        let read = ReadRequest::new(options)?;
+        self.prepare_read(consistency).await?;
+        self.authorize(&read.requirements()).await?;
+        if let ReadSource::Stream(name) = &read.source {
+            self.readable_stream(name).await?;
+        }
+        Ok(read)
+    }
+
     pub(super) async fn read(
         self,
         mut messages: RequestMessages,
+        consistency: ReadConsistency,
         stopping: ShutdownSignal,
     ) -> Response<Body> {
-        let read =
-            match read_unary(&mut messages).await.map_err(EventStoreError::from).and_then(ReadRequest::new) {
-                Ok(read) => read,
-                Err(error) => return error.response(),
-            };
         // Clients expect these errors before the response starts, not in its trailers.
-        let checks = async {
-            self.read_index().await?;
-            self.authorize(&read.requirements()).await?;
-            match &read.source {
-                ReadSource::Stream(name) => self.readable_stream(name).await.map(drop),
-                ReadSource::All(_) => Ok(()),
-            }
+        let accepting = async { self.accept_read(read_unary(&mut messages).await?, consistency).await };
+        let read = match accepting.await {
+            Ok(read) => read,
+            Err(error) => return error.response(),
         };
-        if let Err(error) = checks.await {
-            return error.response();
-        }
         let admission = match self.responses.admit_call() {
             Ok(admission) => admission,
             Err(error) => return error.response(),
@@ -196,6 +211,7 @@ impl CallContext {
     /// Returns the stream's row, or `None` if it does not exist or is soft-deleted. Fails if it is
     /// permanently deleted.
     pub(super) async fn readable_stream(&self, name: &str) -> Result<Option<StreamRow>, EventStoreError> {
+        check_not_index(name)?;
         let row = self.stream_row(name).await?;
         let target = match metadata_target(name) {
             Some(target) => self.stream_row(target).await?,
@@ -218,6 +234,12 @@ impl CallContext {
         outgoing: &BodySender,
     ) -> Result<(), EventStoreError> {
         let Some(row) = self.readable_stream(name).await? else {
+            if let Some(ComputedEvent { revision, event }) = self.computed_event(name, read.format).await? {
+                if count > 0 && first_revision(read, &(revision..revision + 1)) == Some(revision) {
+                    self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
+                }
+                return Ok(());
+            }
             let stream_identifier = Some(StreamIdentifier { stream_name: name.to_owned().into() });
             let missing = read_resp::StreamNotFound { stream_identifier };
             outgoing.push(read_response(read_resp::Content::StreamNotFound(missing)));
@@ -283,6 +305,19 @@ impl CallContext {
         }
     }
 
+    /// Returns the next events of `$all` that may pass a filter.
+    pub(super) async fn page_for_filter(
+        &self,
+        filter: &EventFilter,
+        from: u64,
+        backwards: bool,
+    ) -> Result<AllStreamPage, EventStoreError> {
+        match filter.index() {
+            Some(index) => Box::pin(self.page_of_index(index, from, backwards)).await,
+            None => self.page_of_all(from, PAGE_EVENTS, backwards).await,
+        }
+    }
+
     async fn send_all(
         &self,
         read: &ReadRequest,
@@ -292,6 +327,8 @@ impl CallContext {
     ) -> Result<(), EventStoreError> {
         let mut next = match (read.from, read.backwards) {
             (ReadStart::Start, false) => 0,
+            // Unlike `$all`, an index includes the event at the position in both directions.
+            (ReadStart::At(position), true) if filter.index().is_some() => position + 1,
             (ReadStart::At(position), _) => position,
             (ReadStart::End, true) => u64::MAX,
             (ReadStart::Start, true) | (ReadStart::End, false) => return Ok(()),
@@ -300,7 +337,7 @@ impl CallContext {
         while remaining > 0 {
             self.responses.apply_backpressure(outgoing).await;
             let _pin = self.handle.store().pin();
-            let page = self.page_of_all(next, PAGE_EVENTS, read.backwards).await?;
+            let page = self.page_for_filter(filter, next, read.backwards).await?;
             if page.events.is_empty() {
                 break;
             }

@@ -8,13 +8,14 @@ use quorate_models::streams::{EventId, NAME_BYTES_MAX, NewEvent};
 
 use super::error::EventStoreError;
 use super::reading::ALL;
+use super::virtual_streams::is_virtual_stream;
 
 const JSON: &str = "application/json";
 const BINARY: &str = "application/octet-stream";
-/// The custom metadata key that groups related events.
-const CORRELATION: &str = "$correlationId";
 /// The type of a link event, which refers to another event.
 pub(super) const LINK: &str = "$>";
+/// The type of an event that refers to a whole stream.
+pub(super) const STREAM_REFERENCE: &str = "$@";
 
 const IS_JSON: u8 = 1;
 
@@ -119,12 +120,8 @@ impl ProposedEvent {
         Self { id: Some(id), metadata, custom, data }
     }
 
-    /// Converts this to an event for `stream`, with all the virtual streams to which it belongs.
-    pub fn into_event(
-        self,
-        stream: &str,
-        bytes_max: usize,
-    ) -> Result<(NewEvent, EventContent), EventStoreError> {
+    /// Validates the event and encodes it for the log.
+    pub fn into_event(self, bytes_max: usize) -> Result<(NewEvent, EventContent), EventStoreError> {
         let Self { id, mut metadata, custom, data } = self;
         let id = event_id(id).ok_or_else(|| EventStoreError::invalid("the event's ID is not a UUID"))?;
         let mut take_required =
@@ -139,7 +136,7 @@ impl ProposedEvent {
             return Err(EventStoreError::event_too_large(&id_text(&id), bytes, bytes_max));
         }
         let record = content.encode();
-        Ok((NewEvent { id, virtual_streams: virtual_streams_of(stream, &content), record }, content))
+        Ok((NewEvent { id, virtual_streams: Vec::new(), record }, content))
     }
 }
 
@@ -148,50 +145,12 @@ pub(super) fn linked_stream<'a>(kind: &str, data: &'a [u8]) -> Option<&'a str> {
     if kind == LINK { Some(std::str::from_utf8(data).ok()?.split_once('@')?.1) } else { None }
 }
 
-/// Returns a stream's category: the part of its name before the first dash.
-pub(super) fn category(stream: &str) -> Option<&str> {
-    if stream.starts_with('$') { None } else { stream.split_once('-').map(|(category, _)| category) }
-}
-
-fn virtual_streams_of(stream: &str, content: &EventContent) -> Vec<Bytes> {
-    if stream.starts_with('$') {
-        return Vec::new();
-    }
-    let mut virtual_streams = Vec::new();
-    virtual_streams.extend(category(stream).map(|category| format!("$ce-{category}")));
-    if content.kind() != LINK {
-        virtual_streams.push(format!("$et-{}", content.kind()));
-    }
-    if !content.custom.is_empty()
-        && let Some(correlation) = quorate_net::json::field::<String>(&content.custom, CORRELATION)
-    {
-        virtual_streams.push(format!("$bc-{correlation}"));
-    }
-    virtual_streams.retain(|name| name.len() <= NAME_BYTES_MAX);
-    virtual_streams.into_iter().map(Bytes::from).collect()
-}
-
-/// Returns the virtual streams that contain the first event of this stream.
-pub(super) fn virtual_streams_if_new(stream: &str) -> Vec<Bytes> {
-    if stream.starts_with('$') {
-        return Vec::new();
-    }
-    let category_stream = category(stream).map(|category| format!("$category-{category}"));
-    let category_stream = category_stream.filter(|name| name.len() <= NAME_BYTES_MAX);
-    std::iter::once("$streams".to_owned()).chain(category_stream).map(Bytes::from).collect()
-}
-
 /// Returns whether the server generates this stream, so that clients may not write to it.
 pub(super) fn is_server_generated(stream: &str) -> bool {
     stream == ALL
         || is_virtual_stream(stream)
+        || super::computed_streams::is_always_computed(stream)
         || super::metadata::metadata_target(stream).unwrap_or(stream).starts_with(super::projections::PREFIX)
-}
-
-/// Returns whether this is a virtual stream, which consists of events of other streams.
-pub(super) fn is_virtual_stream(stream: &str) -> bool {
-    stream == "$streams"
-        || ["$ce-", "$et-", "$bc-", "$category-"].iter().any(|prefix| stream.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -211,10 +170,6 @@ mod tests {
         for len in 0..encoded.len() - 2 {
             assert_eq!(EventContent::decode(encoded.slice(..len)), None, "{len}");
         }
-        let virtual_streams = virtual_streams_of("order-5-a", &content);
-        assert_eq!(virtual_streams, ["$ce-order", "$et-Ordered", "$bc-7"].map(Bytes::from));
-        assert_eq!(virtual_streams_if_new("order-5"), ["$streams", "$category-order"].map(Bytes::from));
-        assert!(virtual_streams_of("$settings", &content).is_empty());
     }
 
     #[test]

@@ -11,6 +11,7 @@ use quorate_net::grpc::{Code, Status};
 use super::error::EventStoreError;
 use super::reading::is_too_old;
 use super::record::{EventContent, LINK, id_to_wire};
+use super::virtual_streams::ListedEvent;
 use super::{CallContext, EventStoreState};
 
 pub(super) const NANOS_PER_TICK: u64 = 100;
@@ -26,6 +27,10 @@ pub(super) struct EventFormat {
 }
 
 impl EventFormat {
+    fn linked_event(self, LinkTarget { stored, stream, content }: LinkTarget) -> read_event::RecordedEvent {
+        self.recorded_event(&stored, stream, stored.row.revision(), &stored.row.id, content)
+    }
+
     fn recorded_event(
         self,
         stored: &StoredEvent,
@@ -134,45 +139,34 @@ impl CallContext {
         virtual_stream: Option<&str>,
         format: EventFormat,
     ) -> Result<ReadEvent, EventStoreError> {
-        let (mut event, mut link) = (None, None);
+        let event;
+        let mut link = None;
         if let Some(virtual_stream) = virtual_stream {
-            let link_target = format!("{}@{}", stored.row.revision(), String::from_utf8_lossy(&stream_name));
-            let as_link =
-                EventContent { kind: LINK.into(), data: link_target.into(), ..EventContent::default() };
-            let id = event_id_in_stream(stored, Some(virtual_stream));
-            let as_link = format.recorded_event(
-                stored,
-                Bytes::copy_from_slice(virtual_stream.as_bytes()),
-                stored.revision,
-                &id,
-                as_link,
-            );
-            if format.resolve_links {
-                if self.is_readable_in_own_stream(&stream_name, stored).await? {
-                    event = Some(format.recorded_event(
-                        stored,
-                        stream_name,
-                        stored.row.revision(),
-                        &stored.row.id,
-                        content,
-                    ));
-                }
-                link = Some(as_link);
+            let stream = std::str::from_utf8(&stream_name).unwrap_or_default();
+            let listed =
+                ListedEvent { virtual_stream: Some(virtual_stream), stored, stream, content: &content };
+            let entry = listed.entry();
+            let resolves = format.resolve_links && entry.kind() == LINK;
+            let target = if !resolves {
+                None
+            } else if entry.data == listed.link_data() {
+                let is_readable = self.is_readable_in_own_stream(&stream_name, stored).await?;
+                is_readable.then(|| LinkTarget { stored: stored.clone(), stream: stream_name, content })
             } else {
-                event = Some(as_link);
+                Box::pin(self.resolve_link(&entry)).await?
+            };
+            let name = Bytes::copy_from_slice(virtual_stream.as_bytes());
+            let id = event_id_in_stream(stored, Some(virtual_stream));
+            let entry = Some(format.recorded_event(stored, name, stored.revision, &id, entry));
+            if resolves {
+                (event, link) = (target.map(|target| format.linked_event(target)), entry);
+            } else {
+                event = entry;
             }
         } else if format.resolve_links && content.kind() == LINK {
             let target = self.resolve_link(&content).await?;
             link = Some(format.recorded_event(stored, stream_name, stored.revision, &stored.row.id, content));
-            if let Some(LinkTarget { stored: target, stream, content }) = target {
-                event = Some(format.recorded_event(
-                    &target,
-                    stream,
-                    target.row.revision(),
-                    &target.row.id,
-                    content,
-                ));
-            }
+            event = target.map(|target| format.linked_event(target));
         } else {
             event = Some(format.recorded_event(
                 stored,

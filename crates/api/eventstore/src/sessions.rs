@@ -32,12 +32,16 @@ use super::appending::{
     AppendBatch, check_name, expected_from_number, expected_version_number, number_of_revision,
 };
 use super::error::EventStoreError;
+use super::projections::storage::check_unchanged;
 use super::record::{ProposedEvent, id_text};
 use super::write_result::{CommittedWrite, WriteError};
 use super::{CallContext, EventStoreState, MESSAGE_TIMEOUT, RequestMessages, shapes};
 
 pub(super) const SERVICE: &str = "/kurrentdb.protocol.v2.streams.StreamsService/";
 
+const NO_STREAM: i64 = -1;
+const ANY: i64 = -2;
+const EXISTS: i64 = -4;
 const DELETED: i64 = -5;
 const TOMBSTONED: i64 = -6;
 
@@ -50,6 +54,8 @@ const VIOLATIONS_BYTES_MAX: usize = 3500;
 struct StreamStateCheck {
     stream: String,
     state: i64,
+    /// Whether the append writes to the stream.
+    is_written: bool,
 }
 
 impl StreamStateCheck {
@@ -59,22 +65,55 @@ impl StreamStateCheck {
         };
         check_name(&check.stream)?;
         let state = check.expected_state;
-        if expected_from_number(state).is_none() && !matches!(state, DELETED | TOMBSTONED) {
+        if !matches!(state, 0..|NO_STREAM| EXISTS | DELETED | TOMBSTONED) {
             return Err(EventStoreError::invalid(format!(
                 "a consistency check has the invalid expected state {state}"
             )));
         }
-        Ok(Self { stream: check.stream, state })
+        Ok(Self { stream: check.stream, state, is_written: false })
+    }
+
+    fn holds(&self, row: Option<&StreamRow>) -> bool {
+        if row.is_some_and(|row| row.is_tombstoned) {
+            return !self.is_written && matches!(self.state, NO_STREAM | TOMBSTONED);
+        }
+        match expected_from_number(self.state) {
+            Some(expected) => check_expected_state(row, expected).is_none(),
+            None => self.state == DELETED && row.is_some_and(StreamRow::is_deleted),
+        }
+    }
+
+    /// Returns the state that a violation reports. A soft-deleted stream reports its last revision, unless the
+    /// deletion is what violates the check.
+    fn actual_state(&self, row: Option<&StreamRow>) -> i64 {
+        match row {
+            Some(row) if row.is_tombstoned => TOMBSTONED,
+            Some(row) if row.is_deleted() && self.state == EXISTS => DELETED,
+            row => number_of_revision(row.and_then(|row| row.count.checked_sub(1))),
+        }
     }
 }
 
-/// Returns a stream's state in the numeric form that these calls use.
-fn state_of(row: Option<&StreamRow>) -> i64 {
-    match row {
-        Some(row) if row.is_tombstoned => TOMBSTONED,
-        Some(row) if row.is_deleted() => DELETED,
-        row => number_of_revision(row.and_then(|row| row.count.checked_sub(1))),
+/// Returns the client's checks, followed by one that accepts any state for each other stream that is written.
+/// Violations are numbered by this list.
+fn all_checks(
+    requested: Vec<ConsistencyCheck>,
+    written: &[String],
+) -> Result<Vec<StreamStateCheck>, EventStoreError> {
+    let mut checks = requested.into_iter().map(StreamStateCheck::from_wire).collect::<Result<Vec<_>, _>>()?;
+    let mut indexes: BTreeMap<String, usize> =
+        checks.iter().map(|check| check.stream.clone()).zip(0..).collect();
+    if indexes.len() < checks.len() {
+        return Err(EventStoreError::invalid("Each stream can only appear once in consistency checks."));
     }
+    for stream in written {
+        let index = *indexes.entry(stream.clone()).or_insert(checks.len());
+        match checks.get_mut(index) {
+            Some(check) => check.is_written = true,
+            None => checks.push(StreamStateCheck { stream: stream.clone(), state: ANY, is_written: true }),
+        }
+    }
+    Ok(checks)
 }
 
 fn json(property: Property) -> Value {
@@ -179,6 +218,17 @@ fn to_v2_size_error(error: EventStoreError, stream: &str) -> EventStoreError {
     }
 }
 
+/// Builds the error for a write whose stream was not in the expected state.
+fn conflict_error(stream: &[u8], expected: ExpectedState, rejection: AppendRejection) -> EventStoreError {
+    let name = String::from_utf8_lossy(stream);
+    match rejection {
+        AppendRejection::Tombstoned | AppendRejection::Deleted => tombstoned(&name),
+        AppendRejection::WrongExpectedState(last) | AppendRejection::NeedsUndelete(last) => {
+            conflict(&name, expected, number_of_revision(last))
+        }
+    }
+}
+
 /// Returns the last revision of each stream, in the order of the streams' first writes.
 fn last_revisions(names: &[String], revisions: &[Option<u64>]) -> Vec<StreamRevision> {
     let mut last = BTreeMap::new();
@@ -211,9 +261,7 @@ impl AppendSession {
         check_name(stream)?;
         let mut batch = AppendBatch::default();
         for record in records {
-            batch
-                .add(shared, stream, to_proposed_event(record)?)
-                .map_err(|error| to_v2_size_error(error, stream))?;
+            batch.add(shared, to_proposed_event(record)?).map_err(|error| to_v2_size_error(error, stream))?;
         }
         self.bytes += batch.bytes();
         self.events += batch.len();
@@ -224,10 +272,7 @@ impl AppendSession {
             ));
         }
         if self.events > EVENTS_PER_APPEND_MAX || self.writes.len() == EVENTS_PER_APPEND_MAX {
-            return Err(to_v2_size_error(
-                EventStoreError::too_many_events(shared.config.append_bytes_max),
-                stream,
-            ));
+            return Err(EventStoreError::too_many_events());
         }
         self.writes.push(batch.into_write(stream, expected)?);
         Ok(())
@@ -266,7 +311,7 @@ impl CallContext {
                     &details,
                 ));
             }
-            let number = expected_revision.unwrap_or(-2);
+            let number = expected_revision.unwrap_or(ANY);
             let expected = expected_from_number(number)
                 .ok_or_else(|| EventStoreError::invalid(format!("invalid expected revision {number}")))?;
             // Authorize before accepting more events.
@@ -297,8 +342,6 @@ impl CallContext {
                 "the request has more than {EVENTS_PER_APPEND_MAX} checks"
             )));
         }
-        let checks =
-            request.checks.into_iter().map(StreamStateCheck::from_wire).collect::<Result<Vec<_>, _>>()?;
         // Preserve the order, grouping consecutive records of the same stream.
         let mut runs: Vec<(String, Vec<AppendRecord>)> = Vec::new();
         for record in request.records {
@@ -315,6 +358,7 @@ impl CallContext {
         for (stream, records) in runs {
             session.add(self, &stream, ExpectedState::Any, records)?;
         }
+        let checks = all_checks(request.checks, &names)?;
         let CommittedWrite { position, revisions } = self.append_checked(session.writes, &checks).await?;
         Ok(grpc::framed(&AppendRecordsResponse {
             revisions: last_revisions(&names, &revisions),
@@ -332,26 +376,9 @@ impl CallContext {
                 rejection,
             }) => {
                 let (stream, expected) = &expectations[index];
-                Err(self.conflict_error(stream, *expected, rejection).await)
+                Err(conflict_error(stream, *expected, rejection))
             }
             Err(WriteError::Request(request_error)) => Err(request_error),
-        }
-    }
-
-    /// Builds the error for a write whose stream was not in the expected state.
-    async fn conflict_error(
-        &self,
-        stream: &[u8],
-        expected: ExpectedState,
-        rejection: AppendRejection,
-    ) -> EventStoreError {
-        let name = String::from_utf8_lossy(stream);
-        match rejection {
-            AppendRejection::Tombstoned => tombstoned(&name),
-            _ => match self.stream_row(&name).await {
-                Ok(row) => conflict(&name, expected, state_of(row.as_ref())),
-                Err(error) => error,
-            },
         }
     }
 
@@ -376,7 +403,11 @@ impl CallContext {
         }
         let requirements: Vec<Requirement> = expectations
             .iter()
-            .map(|check| Requirement::Stream(StreamPermission::Read, check.stream.clone()))
+            .map(|check| {
+                let permission =
+                    if check.is_written { StreamPermission::Write } else { StreamPermission::Read };
+                Requirement::Stream(permission, check.stream.clone())
+            })
             .collect();
         self.authorize(&requirements).await?;
         if standalone.iter().any(|check| expected_from_number(check.state).is_none()) {
@@ -395,9 +426,7 @@ impl CallContext {
             }
             self.verify_checks(expectations).await?;
             if let Some((AppendPart::Write(index), rejection)) = conflict {
-                return Err(self
-                    .conflict_error(&writes[index].stream, writes[index].expected, rejection)
-                    .await);
+                return Err(conflict_error(&writes[index].stream, writes[index].expected, rejection));
             }
         }
         Err(super::error::TOO_BUSY.into())
@@ -410,22 +439,23 @@ impl CallContext {
         expectations: &[&StreamStateCheck],
     ) -> Result<Option<Vec<StreamCheck>>, EventStoreError> {
         let mut checks = Vec::new();
-        for StreamStateCheck { stream, state } in expectations {
-            if let Some(expected) = expected_from_number(*state) {
-                checks.push(StreamCheck { stream: stream.clone().into(), expected });
-                continue;
-            }
-            // A tombstone is permanent. A soft deletion lasts only until a tombstone or the next metadata
-            // write, so the log must check those.
+        for check in expectations {
+            let stream = &check.stream;
             let metadata = format!("$${stream}");
-            let last = self.stream_row(&metadata).await?.and_then(|row| row.count.checked_sub(1));
-            if state_of(self.stream_row(stream).await?.as_ref()) != *state {
-                return Ok(None);
-            }
-            if *state == DELETED {
-                let Some(last) = last else { return Ok(None) };
-                checks.push(StreamCheck { stream: stream.clone().into(), expected: ExpectedState::NoStream });
-                checks.push(StreamCheck { stream: metadata.into(), expected: ExpectedState::Revision(last) });
+            // The metadata is read first, so that the log detects a write between the two reads.
+            let metadata_row = if check.state == DELETED { self.stream_row(&metadata).await? } else { None };
+            let row = self.stream_row(stream).await?;
+            let holds = check.holds(row.as_ref());
+            match expected_from_number(check.state) {
+                // A tombstone is permanent, so the log has nothing to check.
+                _ if holds && row.is_some_and(|row| row.is_tombstoned) => {}
+                Some(expected) => checks.push(StreamCheck { stream: stream.clone().into(), expected }),
+                None if !holds => return Ok(None),
+                // A soft deletion lasts only until a tombstone or the next metadata write.
+                None => checks.extend([
+                    StreamCheck { stream: stream.clone().into(), expected: ExpectedState::EverExisted },
+                    check_unchanged(&metadata, metadata_row.map_or(0, |row| row.count)),
+                ]),
             }
         }
         Ok(Some(checks))
@@ -434,17 +464,13 @@ impl CallContext {
     /// Returns an error that lists all checks that do not currently hold.
     async fn verify_checks(&self, expectations: &[StreamStateCheck]) -> Result<(), EventStoreError> {
         let (mut violations, mut bytes) = (Vec::new(), 0);
-        for (check_index, StreamStateCheck { stream, state }) in (0..).zip(expectations) {
-            let row = self.stream_row(stream).await?;
-            let actual_state = state_of(row.as_ref());
-            let holds = expected_from_number(*state).map_or(actual_state == *state, |expected| {
-                check_expected_state(row.as_ref(), expected).is_none()
-            });
-            if !holds && bytes < VIOLATIONS_BYTES_MAX {
+        for (check_index, check) in (0..).zip(expectations) {
+            let row = self.stream_row(&check.stream).await?;
+            if !check.holds(row.as_ref()) && bytes < VIOLATIONS_BYTES_MAX {
                 let violation = consistency_violation::StreamStateViolation {
-                    stream: stream.clone(),
-                    expected_state: *state,
-                    actual_state,
+                    stream: check.stream.clone(),
+                    expected_state: check.state,
+                    actual_state: check.actual_state(row.as_ref()),
                 };
                 let violation = ConsistencyViolation {
                     check_index,

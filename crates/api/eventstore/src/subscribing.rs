@@ -7,6 +7,7 @@ use quorate_models::streams::last_position;
 use quorate_net::listener::BodySender;
 
 use super::CallContext;
+use super::computed_streams::{ComputedEvent, POLL_INTERVAL};
 use super::error::{EventStoreError, STOPPED};
 use super::filter::EventFilter;
 use super::loading::LoadedEvent;
@@ -80,7 +81,12 @@ impl CallContext {
                 let next = match read.from {
                     ReadStart::Start => 0,
                     ReadStart::At(revision) => revision.saturating_add(1),
-                    ReadStart::End => self.stream_row(name).await?.map_or(0, |row| row.count),
+                    ReadStart::End => match self.stream_row(name).await?.filter(|row| row.count > 0) {
+                        Some(row) => row.count,
+                        None => {
+                            self.computed_event(name, read.format).await?.map_or(0, |last| last.revision + 1)
+                        }
+                    },
                 };
                 outgoing.push(confirmation);
                 self.follow_stream(read, name, next, outgoing).await
@@ -111,6 +117,14 @@ impl CallContext {
             if row.is_tombstoned {
                 return Err(EventStoreError::deleted(name));
             }
+            let computed = if row.count == 0 { call.computed_event(name, read.format).await? } else { None };
+            let is_computed = computed.is_some();
+            if let Some(ComputedEvent { revision, event }) =
+                computed.filter(|computed| computed.revision >= next)
+            {
+                self.responses.push(outgoing, read_response(read_resp::Content::Event(event)))?;
+                next = revision + 1;
+            }
             next = next.max(row.visible().start.min(row.count));
             if row.count.saturating_sub(next) > BEHIND_EVENTS && std::mem::take(&mut is_caught_up) {
                 outgoing.push(fell_behind(&SubscriptionPosition::Revision(next.checked_sub(1))));
@@ -137,7 +151,11 @@ impl CallContext {
                     outgoing.push(caught_up(&SubscriptionPosition::Revision(next.checked_sub(1))));
                 }
                 drop(pin);
-                visible.changed().await.map_err(|_| STOPPED)?;
+                if is_computed {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                } else {
+                    visible.changed().await.map_err(|_| STOPPED)?;
+                }
             }
         }
     }
@@ -166,7 +184,7 @@ impl CallContext {
                 outgoing.push(fell_behind(&SubscriptionPosition::Position(next.saturating_sub(1))));
             }
             let pin = self.handle.store().pin();
-            let page = self.page_of_all(next, PAGE_EVENTS, false).await?;
+            let page = self.page_for_filter(filter, next, false).await?;
             let is_empty = page.events.is_empty();
             next = page.next;
             for stored in page.events {

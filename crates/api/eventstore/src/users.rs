@@ -196,7 +196,7 @@ impl CallContext {
         let data = Bytes::copy_from_slice(login.as_bytes());
         let proposed = ProposedEvent::new(id_to_wire(&id, true), "$User", false, Bytes::new(), data);
         let mut batch = AppendBatch::default();
-        batch.add(self, USERS, proposed)?;
+        batch.add(self, proposed)?;
         self.as_node().append_to(USERS, ExpectedState::Any, batch).await.map(drop)
     }
 

@@ -5,15 +5,18 @@
 //! 1. The protocol handler collects the events in an `AppendBatch`, which enforces the size limits.
 //! 2. `CallContext::append_to` (one stream) or `CallContext::append_all` (several) builds the command, and
 //!    retries it if it has to recreate a soft-deleted stream.
-//! 3. [`CallContext::write`] authorizes and proposes the command, and converts the state machine's reply to
-//!    the types in this module.
+//! 3. [`CallContext::write`] lists the events in their virtual streams, authorizes and proposes the command,
+//!    and converts the state machine's reply to the types in this module.
 //! 4. The handler translates a [`WriteError::Conflict`] into the error that its protocol defines.
 
 use quorate_models::streams::{AppendPart, AppendRejection, Command, StreamsResult};
 
 use super::CallContext;
 use super::access::Requirement;
-use super::error::EventStoreError;
+use super::error::{EventStoreError, TOO_BUSY};
+
+/// The maximum number of attempts when the settings of the system projections change concurrently.
+const ATTEMPTS_MAX: usize = 8;
 
 /// A write that has been committed, by this request or by an earlier attempt with the same events.
 #[derive(Debug)]
@@ -47,13 +50,38 @@ impl From<EventStoreError> for WriteError {
 }
 
 impl CallContext {
+    /// Proposes a command after adding the virtual streams to its events.
+    async fn propose_listed(
+        &self,
+        requirements: &[Requirement],
+        command: &Command,
+    ) -> Result<StreamsResult, EventStoreError> {
+        // The log rejects an append whose rules are out of date. The other commands have no such check.
+        let mut rules = if matches!(command, Command::Append(_)) {
+            self.rules.get()
+        } else {
+            self.read_index().await?;
+            Box::pin(self.load_rules()).await?
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let mut listed = command.clone();
+            let rules_check = rules.list_events(&mut listed).map(AppendPart::Check);
+            match self.propose(requirements, &listed).await? {
+                StreamsResult::Rejected { part, .. } if Some(part) == rules_check => {}
+                result => return Ok(result),
+            }
+            rules = Box::pin(self.load_rules()).await?;
+        }
+        Err(TOO_BUSY.into())
+    }
+
     /// Proposes an append, deletion or import, and returns its outcome.
     pub(super) async fn write(
         &self,
         requirements: &[Requirement],
         command: &Command,
     ) -> Result<CommittedWrite, WriteError> {
-        match self.propose(requirements, command).await? {
+        match self.propose_listed(requirements, command).await? {
             StreamsResult::Done { position, revisions } => Ok(CommittedWrite { position, revisions }),
             StreamsResult::Rejected { part, rejection } => Err(WriteError::Conflict { part, rejection }),
             StreamsResult::Subscription(_)

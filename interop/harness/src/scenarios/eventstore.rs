@@ -194,6 +194,16 @@ pub fn features(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     wait_for_success(Process::start(&mut single_node_client, &scratch.join("alone.log"))?)
 }
 
+pub fn system_streams(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
+    let mut nodes = EventStoreCluster::start(tools, scratch, None)?;
+    let mut command = script(tools, "eventstore_system.py")?;
+    command.arg(nodes.client_endpoints());
+    let mut client = Process::start(&mut command, &scratch.join("client.log"))?;
+    client.wait_for_output("features work")?;
+    nodes.processes.truncate(1);
+    wait_for_success(client)
+}
+
 pub fn secured_under_kills(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let mut nodes = EventStoreCluster::start(tools, scratch, Some(Certificates::sign(scratch)?))?;
     let mut client = client(tools, &nodes, EVENTS)?;

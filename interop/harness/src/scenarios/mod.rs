@@ -134,6 +134,11 @@ pub const SCENARIOS: &[Scenario] = &[
         run: eventstore::features,
     },
     Scenario {
+        name: "event store has system streams, indexes and statistics",
+        is_available: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
+        run: eventstore::system_streams,
+    },
+    Scenario {
         name: "event store with certificates under kills",
         is_available: |tools| tools.eventstore.is_some() && etcd2::has_curl(tools),
         run: eventstore::secured_under_kills,

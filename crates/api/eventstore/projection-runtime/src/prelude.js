@@ -18,7 +18,12 @@
     $includeLinks: "boolean", biState: "boolean", resultStreamName: "string", reorderEvents: "boolean", processingLag: "number",
   };
 
-  const settings = {}, handlers = new Map(), transforms = [];
+  // Event Store writes a BigInt in a state or an emitted event as a string.
+  BigInt.prototype.toJSON = function () {
+    return this.toString();
+  };
+
+  const settings = {}, handlers = new Map(), createdHandlers = [], transforms = [];
   let source, partitioning = "none", partitionOf, outputsState = false, handlerTimeMs = 0;
   // State during a fold: the outputs so far and the event being processed.
   let outputs, outputBytes, current, logged = [];
@@ -52,19 +57,22 @@
   }
 
   function from(kind, names) {
-    if (source) throw new Error("a projection can have only one source: use fromStreams or fromCategories for several names");
-    source = { kind, names: [...new Set(names.flat())].map((name) => checkType("string", "a source's name", name)) };
+    if (source && source.kind !== kind) throw new Error("a projection must read either all events, or streams, or categories");
+    source = { kind, names: [...new Set([...(source?.names ?? []), ...names.flat()])].map((name) => checkType("string", "a source's name", name)) };
     return chain;
   }
 
   const step = (work) => (...args) => (work(...args), chain);
   const chain = {
     when: step((args) => {
-      for (const [type, handler] of Object.entries(checkType("object", "the argument of when()", args))) {
-        handlers.set(type, checkType("function", `the handler of ${type}`, handler));
+      // As in Event Store, the object may have other properties besides its handlers.
+      for (const [type, handler] of Object.entries(args ?? {})) {
+        if (typeof handler !== "function") continue;
+        handlers.set(type, handler);
+        if (type === "$created") createdHandlers.push(handler);
       }
     }),
-    whenAny: (handler) => chain.when({ $any: handler }),
+    whenAny: (handler) => chain.when({ $any: checkType("function", "a handler", handler) }),
     foreachStream: step(() => (partitioning = "stream")),
     partitionBy: step((by) => {
       partitionOf = checkType("function", "the argument of partitionBy()", by);
@@ -73,9 +81,10 @@
     transformBy: step((by) => transforms.push(checkType("function", "the argument of transformBy()", by))),
     filterBy: step((by) => {
       checkType("function", "the argument of filterBy()", by);
-      transforms.push((state) => (by(state) ? state : null));
+      transforms.push((state) => (by(state) === true ? state : null));
     }),
     outputState: step(() => (outputsState = true)),
+    $defines_state_transform: step(() => (outputsState = true)),
     outputTo: step((stream, pattern) => {
       settings.resultStreamName = checkType("string", "the stream of outputTo()", stream);
       if (pattern !== undefined) settings.pattern = checkType("string", "the pattern of outputTo()", pattern);
@@ -86,7 +95,7 @@
   // `stream` is null for a result.
   function output(stream, type, data, own, isText = false) {
     if (!current) throw new Error("events can be emitted only from an event handler");
-    const $depth = current.isOwn ? ((current.linkMetadata ?? current.metadata)?.$depth ?? 0) + 1 : 1;
+    const $depth = current.isOwn ? (current.linkMetadata?.$depth ?? current.metadata?.$depth ?? 0) + 1 : 1;
     if ($depth > DEPTH_MAX) throw new Error(`emitted events caused each other ${DEPTH_MAX} times in a row: a projection reads its own output`);
     const caused = { $causedBy: current.eventId, $correlationId: current.metadata?.$correlationId };
     const metadata = stringify({ ...caused, ...checkType("object", "metadata", own ?? {}), $depth });
@@ -101,7 +110,7 @@
     fromStreams: (...names) => from("streams", names),
     fromCategory: (...names) => from("categories", names),
     fromCategories: (...names) => from("categories", names),
-    on_event: (type, handler) => void chain.when({ [type]: handler }),
+    on_event: (type, handler) => void chain.when({ [type]: checkType("function", "a handler", handler) }),
     on_any: (handler) => void chain.whenAny(handler),
     options(args) {
       for (const [key, value] of Object.entries(args)) {
@@ -144,7 +153,7 @@
   }
 
   function parseEventFields(event) {
-    event.data = event.body = event.isJson ? parsedOrNull(event.bodyRaw) : null;
+    event.data = event.body = event.isJson ? parsedOrNull(event.bodyRaw) : undefined;
     event.metadata = parsedOrNull(event.metadataRaw);
     event.linkMetadata = parsedOrNull(event.linkMetadataRaw);
     return event;
@@ -170,7 +179,7 @@
 
   function callHandler(state, event, isNew) {
     if (event.deleted) return handlers.get("$deleted")(state, null, event.partition, event.deleted === "soft");
-    if (isNew) handlers.get("$created")?.(state, event);
+    if (isNew) createdHandlers.forEach((handler) => handler(state, event));
     const isSpecial = ["$init", "$initShared", "$created", "$deleted"].includes(event.eventType);
     const handler = (!isSpecial && handlers.get(event.eventType)) || handlers.get("$any");
     if (handler) return handler(state, event);
@@ -218,7 +227,7 @@
       for (const event of events) {
         parseEventFields(event);
         const name = timed(() => partitionOf(event));
-        names.push(typeof name === "string" || typeof name === "number" ? String(name) : null);
+        names.push(typeof name === "string" || typeof name === "number" ? String(name).toWellFormed() : null);
         if (Date.now() > until) break;
       }
       return names;

@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 
 use super::json_or_text;
 use super::markup::{self, XML_DECLARATION, escape};
+use crate::computed_streams::ComputedEvent;
+use crate::reading::ReadStart;
 use crate::record::LINK;
 
 const AUTHOR: &str = "EventStore";
@@ -115,6 +117,29 @@ pub(super) struct FeedPage {
     pub older: Option<String>,
     /// The query string of a `$all/filtered` page, which links to neighboring pages repeat.
     pub filter_query: Option<String>,
+}
+
+impl FeedPage {
+    /// Returns a page of a computed stream, which has only one event.
+    pub fn of_computed(
+        ComputedEvent { revision, event }: ComputedEvent,
+        from: ReadStart,
+        forward: bool,
+    ) -> Self {
+        let is_covered = match from {
+            ReadStart::At(at) if forward => at <= revision,
+            ReadStart::At(at) => at >= revision,
+            ReadStart::Start | ReadStart::End => true,
+        };
+        Self {
+            entries: is_covered.then_some(event).into_iter().collect(),
+            last: revision,
+            is_head: true,
+            newer: (revision + 1).to_string(),
+            older: None,
+            filter_query: None,
+        }
+    }
 }
 
 pub(crate) fn percent_encode(stream: &str) -> String {

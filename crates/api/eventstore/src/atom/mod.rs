@@ -26,6 +26,7 @@ use serde_json::Value;
 use super::CallContext;
 use super::access::{Requirement, StreamPermission};
 use super::appending::{AppendOutcome, expected_from_number, number_of_revision};
+use super::consistency::ReadConsistency;
 use super::error::EventStoreError;
 use super::filter::EventFilter;
 use super::http::error_page;
@@ -232,8 +233,7 @@ impl CallContext {
         let body = read_full_body(body, self.config.append_bytes_max, &reservation)
             .await
             .map_err(AtomError::Body)?;
-        let batch =
-            request_body::parse_events(self, &stream, content_type.unwrap_or_default(), body, kind, id)?;
+        let batch = request_body::parse_events(self, content_type.unwrap_or_default(), body, kind, id)?;
         let events = batch.len() as u64;
         match self.append_to(&stream, expected, batch).await? {
             AppendOutcome::Done { revision, position } => {
@@ -279,7 +279,7 @@ impl CallContext {
         stream: String,
         resource: AtomResource,
     ) -> Result<Response<Body>, AtomError> {
-        self.read_index().await?;
+        self.prepare_read(ReadConsistency::from_headers(request.headers())).await?;
         let permission = if resource == AtomResource::Metadata {
             StreamPermission::ReadMetadata
         } else {
@@ -344,7 +344,12 @@ impl CallContext {
         from: ReadStart,
         format: EventFormat,
     ) -> Result<ReadEvent, AtomError> {
-        let row = self.readable_stream(stream).await?.ok_or(AtomError::NotFound)?;
+        let Some(row) = self.readable_stream(stream).await? else {
+            let computed = self.computed_event(stream, format).await?;
+            let computed =
+                computed.filter(|last| [ReadStart::End, ReadStart::At(last.revision)].contains(&from));
+            return Ok(computed.ok_or(AtomError::NotFound)?.event);
+        };
         let at = if let ReadStart::At(revision) = from { revision } else { row.count - 1 };
         if !row.visible().contains(&at) {
             return Err(AtomError::NotFound);
@@ -417,7 +422,10 @@ impl CallContext {
         forward: bool,
         count: u64,
     ) -> Result<FeedPage, AtomError> {
-        let row = self.readable_stream(stream).await?.ok_or(AtomError::NotFound)?;
+        let Some(row) = self.readable_stream(stream).await? else {
+            let computed = self.computed_event(stream, event_format(request)).await?;
+            return Ok(FeedPage::of_computed(computed.ok_or(AtomError::NotFound)?, from, forward));
+        };
         let visible = row.visible();
         let last = row.count - 1;
         let (at, backwards) = match from {

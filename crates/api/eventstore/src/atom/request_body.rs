@@ -83,7 +83,6 @@ fn from_xml_element(element: &Value) -> Result<ProposedEvent, EventStoreError> {
 /// single event.
 pub(super) fn parse_events(
     shared: &EventStoreState,
-    stream: &str,
     content_type: &str,
     body: Bytes,
     kind: Option<&str>,
@@ -108,7 +107,7 @@ pub(super) fn parse_events(
                     raw(metadata),
                     raw(data),
                 );
-                batch.add(shared, stream, proposed)?;
+                batch.add(shared, proposed)?;
             }
         }
         "application/vnd.eventstore.events+xml" => {
@@ -122,7 +121,7 @@ pub(super) fn parse_events(
                 }
             };
             for event in &parsed {
-                batch.add(shared, stream, from_xml_element(event)?)?;
+                batch.add(shared, from_xml_element(event)?)?;
             }
         }
         JSON | BINARY | "application/xml" | "text/xml" => {
@@ -132,15 +131,10 @@ pub(super) fn parse_events(
             let kind = kind.ok_or_else(|| {
                 EventStoreError::invalid("the ES-EventType header is required to specify the event type")
             })?;
-            if content_type == JSON
-                && let Err(error) = serde_json::from_slice::<IgnoredAny>(&body)
-            {
-                return Err(EventStoreError::invalid(format!("the body is not valid JSON: {error}")).into());
-            }
             let id = id_text(&id.unwrap_or_else(|| quorate_tls::random().to_be_bytes()));
             let proposed =
                 ProposedEvent::new(uuid_from_string(id), kind, content_type == JSON, Bytes::new(), body);
-            batch.add(shared, stream, proposed)?;
+            batch.add(shared, proposed)?;
         }
         _ => return Err(AtomError::UnsupportedType),
     }

@@ -119,7 +119,6 @@ impl CallContext {
         method: &str,
         messages: &mut RequestMessages,
     ) -> Result<Bytes, EventStoreError> {
-        self.projections_config()?;
         let done = grpc::framed(&Empty {});
         let (name, change) = match method {
             "Create" => {

@@ -72,7 +72,6 @@ impl CallContext {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, EventStoreError> {
-        self.projections_config()?;
         let (head, body) = request.into_parts();
         let selector = segments_after_first(head.uri.path()).join("/").to_ascii_lowercase();
         let all = match (head.method.as_str(), selector.as_str(), parse_mode(&selector)) {
@@ -112,7 +111,6 @@ impl CallContext {
         &self,
         request: Request<RequestBody>,
     ) -> Result<Response<Body>, EventStoreError> {
-        self.projections_config()?;
         let (head, body) = request.into_parts();
         let parts = segments_after_first(head.uri.path());
         let Some((name, rest)) = parts.split_first() else { return Ok(not_found()) };
@@ -182,7 +180,11 @@ impl CallContext {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
         let body = read_full_body(body, QUERY_BYTES_MAX, &self.config.bodies.reservation()).await;
         let body = body.map_err(|error| EventStoreError::invalid(error.to_string()))?;
-        if parameter(head, "type").is_some_and(|kind| !kind.eq_ignore_ascii_case("js")) {
+        // An update of a system projection may repeat its type, which names a class.
+        let is_known = |kind: &str| {
+            kind.eq_ignore_ascii_case("js") || (head.method == "PUT" && kind.starts_with("native:"))
+        };
+        if parameter(head, "type").is_some_and(|kind| !is_known(&kind)) {
             return Err(EventStoreError::invalid("the projection type must be JS"));
         }
         String::from_utf8(body.to_vec()).map_err(|_| EventStoreError::invalid("the body is not valid UTF-8"))

@@ -19,11 +19,9 @@ use crate::access::ADMINS;
 use crate::error::{EventStoreError, NO_PROJECTIONS, TOO_BUSY};
 use crate::operations::OPERATOR_REQUIREMENTS;
 use crate::record::id_text;
+use crate::virtual_streams::rules::SYSTEM_PROJECTIONS;
 use crate::write_result::WriteError;
 
-/// The system projections, whose virtual streams always exist.
-pub(super) const SYSTEM_PROJECTIONS: [&str; 5] =
-    ["$by_category", "$by_correlation_id", "$by_event_type", "$stream_by_category", "$streams"];
 pub(super) const QUERY_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 200;
 const PROJECTIONS_MAX: usize = 256;
@@ -64,7 +62,7 @@ pub(super) fn not_found(name: &str) -> EventStoreError {
     Status::with(Code::NotFound, format!("Projection '{}' not found", truncate_text(name))).into()
 }
 
-fn failed_precondition(message: String) -> EventStoreError {
+pub(super) fn failed_precondition(message: String) -> EventStoreError {
     Status::with(Code::FailedPrecondition, message).into()
 }
 
@@ -236,14 +234,9 @@ impl CallContext {
         change: ProjectionChange,
     ) -> Result<(), EventStoreError> {
         if SYSTEM_PROJECTIONS.contains(&name) {
-            return match change {
-                ProjectionChange::Enable | ProjectionChange::Reset => Ok(()),
-                _ => Err(failed_precondition(format!(
-                    "{name} cannot be stopped or changed: its streams are built in and do not need a \
-                     running projection"
-                ))),
-            };
+            return self.change_system_projection(name, change).await;
         }
+        self.projections_config()?;
         let guard = self.projection_change_lock.lock().await;
         let fault = match &change {
             ProjectionChange::Update { query: Some(query), .. } => self.validate_query(query).await?,
@@ -354,21 +347,26 @@ impl CallContext {
         new: &VersionedValue<ProjectionDefinition>,
     ) -> Result<AppendCommand, EventStoreError> {
         let mut catalog: VersionedValue<ProjectionCatalog> = self.load_value(CATALOG).await?;
-        match new.value.phase {
-            ProjectionPhase::Absent => catalog.value.remove(name),
-            _ => catalog.value.insert(name.to_owned(), new.count + 1),
+        let registry_event = match new.value.phase {
+            ProjectionPhase::Absent => catalog.value.remove(name).map(|_| "$ProjectionDeleted"),
+            _ => {
+                catalog.value.insert(name.to_owned(), new.count + 1).is_none().then_some("$ProjectionCreated")
+            }
         };
+        let registry_event = registry_event.filter(|_| new.value.mode != ProjectionMode::Transient);
         if catalog.value.len() > PROJECTIONS_MAX {
             return Err(failed_precondition(format!(
                 "the limit of {PROJECTIONS_MAX} projections has been reached; delete some first"
             )));
         }
         let stream = storage::definition_stream(name);
+        let mut writes = vec![
+            replace_write(&stream, new.count, &json_content("$ProjectionUpdated", &new.value)),
+            replace_write(CATALOG, catalog.count, &json_content("$Projections", &catalog.value)),
+        ];
+        writes.extend(registry_event.map(|kind| storage::registry_write(kind, name)));
         Ok(AppendCommand {
-            writes: vec![
-                replace_write(&stream, new.count, &json_content("$ProjectionUpdated", &new.value)),
-                replace_write(CATALOG, catalog.count, &json_content("$Projections", &catalog.value)),
-            ],
+            writes,
             checks: vec![check_unchanged(&stream, new.count), check_unchanged(CATALOG, catalog.count)],
         })
     }

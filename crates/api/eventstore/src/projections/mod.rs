@@ -17,8 +17,9 @@ mod output;
 mod runner;
 mod source;
 mod status;
-mod storage;
+pub(crate) mod storage;
 mod supervisor;
+mod system;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,10 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use quorate_models::streams::{AppendCommand, Command, EVENTS_PER_APPEND_MAX, ExpectedState, StreamWrite};
+use quorate_models::streams::{
+    AppendCommand, Command, EVENTS_PER_APPEND_MAX, ExpectedState, StreamWrite, read_stream,
+    revision_at_position,
+};
 
 use super::ProjectionHalt;
 use super::engine::{ChangedState, FoldResult, ScriptManifest, ScriptOutput, tampering_fault};
@@ -12,11 +15,9 @@ use super::storage::{self, ProjectionCheckpoint, check_unchanged, json_content, 
 use crate::CallContext;
 use crate::access::StreamPermission;
 use crate::appending::{AppendBatch, check_name};
-use crate::record::{EventContent, LINK, ProposedEvent, id_to_wire, linked_stream};
+use crate::record::{EventContent, LINK, ProposedEvent, STREAM_REFERENCE, id_to_wire, linked_stream};
 use crate::write_result::WriteError;
 
-/// The type of an event that refers to a whole stream.
-const STREAM_LINK: &str = "$@";
 /// The maximum number of appends that a projection remembers as its own.
 const OWN_APPENDS_MAX: usize = 4096;
 const STREAM_TRACKED: &str = "$StreamTracked";
@@ -66,9 +67,10 @@ impl AppendBuilder<'_> {
             self.next.insert(stream.to_owned(), row.count);
         }
         let id = id_to_wire(&quorate_tls::random().to_be_bytes(), true);
-        let is_json = !is_text && !data.is_empty() && ![LINK, STREAM_LINK, STREAM_TRACKED].contains(&kind);
+        let is_json =
+            !is_text && !data.is_empty() && ![LINK, STREAM_REFERENCE, STREAM_TRACKED].contains(&kind);
         let mut batch = AppendBatch::default();
-        batch.add(node, stream, ProposedEvent::new(id, kind, is_json, metadata.into(), data.into()))?;
+        batch.add(node, ProposedEvent::new(id, kind, is_json, metadata.into(), data.into()))?;
         let mut write = batch.into_write(stream, ExpectedState::Any)?;
         node.keep_deleted_events_truncated(&mut write).await?;
         self.push_listed(write);
@@ -90,6 +92,32 @@ impl AppendBuilder<'_> {
             return Ok(stream);
         }
         Err(ProjectionHalt::Fault(format!("the projection's owner may not write to the stream '{stream}'")))
+    }
+
+    /// Returns the default result stream of a partition. Projection `a-b` and partition `b` of projection `a`
+    /// have the same one, so the owner needs the permission to write to it if it ends with another writer's
+    /// event.
+    async fn default_result_stream(&self, partition: &str) -> Result<String, ProjectionHalt> {
+        let (node, name) = (&self.runner.node, storage::result_stream(&self.runner.name, partition));
+        if self.next.contains_key(&name) || self.owner.has_permission(StreamPermission::Write, &name).await? {
+            return Ok(name);
+        }
+        let results = node.stream_row_or_default(&name).await?;
+        let Some(last) = results.visible().next_back() else { return Ok(name) };
+        let written = node.stream_row_or_default(&storage::written_events_stream(&self.runner.name)).await?;
+        let is_own = node.query_tables(|tables| {
+            let Some(last) = read_stream(tables, &results, last, 1, false)?.pop() else { return Ok(true) };
+            let revision = revision_at_position(tables, &written, last.position)?;
+            Ok(read_stream(tables, &written, revision, 1, false)?
+                .iter()
+                .any(|own| own.position == last.position))
+        });
+        if is_own.await? {
+            return Ok(name);
+        }
+        Err(ProjectionHalt::Fault(format!(
+            "the stream '{name}' holds the results of another projection; choose another name or use outputTo()"
+        )))
     }
 
     async fn emit(&mut self, stream: String, output: ScriptOutput) -> Result<(), ProjectionHalt> {
@@ -139,14 +167,14 @@ impl AppendBuilder<'_> {
         }
         let result_stream = match &manifest.result_stream {
             Some(stream) => self.authorize_stream(stream.clone()).await?,
-            None => storage::result_stream(&self.runner.name, ""),
+            None => self.default_result_stream("").await?,
         };
         if partition.is_empty() {
             return self.push(&result_stream, &kind, data, metadata).await.map(drop);
         }
         let partition_stream = match &manifest.result_pattern {
             Some(pattern) => self.authorize_stream(pattern.replacen("{0}", &partition, 1)).await?,
-            None => storage::result_stream(&self.runner.name, &partition),
+            None => self.default_result_stream(&partition).await?,
         };
         let is_first = !self.next.contains_key(&partition_stream);
         let revision = self.push(&partition_stream, &kind, data, metadata.clone()).await?;

@@ -87,7 +87,11 @@ impl ProjectionRunner {
         let mut value = ProjectionDefinition { phase, ..self.definition.value.clone() };
         if value.phase == ProjectionPhase::Absent {
             // Keep the owner, because the projection's results may remain.
-            value = ProjectionDefinition { owner: value.owner, ..ProjectionDefinition::default() };
+            value = ProjectionDefinition {
+                owner: value.owner,
+                mode: value.mode,
+                ..ProjectionDefinition::default()
+            };
         }
         self.write(
             self.node

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use quorate_models::streams::{DELETED, StoredEvent, TOMBSTONE, last_position, read_stream, stream};
+use quorate_models::streams::{StoredEvent, TOMBSTONE, last_position, read_stream, stream};
 use quorate_store::{MissingLeaf, Tables};
 use serde::Serialize;
+use serde::de::IgnoredAny;
 
 use super::ProjectionHalt;
 use super::engine::{Partitioning, ScriptManifest, SourceKind};
 use super::storage::{PREFIX, ProjectionCheckpoint};
 use crate::CallContext;
 use crate::error::EventStoreError;
-use crate::metadata::{limits, metadata_target};
 use crate::reading::ALL;
-use crate::record::{EventContent, LINK, category, id_text};
+use crate::record::{EventContent, LINK, id_text};
+use crate::virtual_streams::indexes::check_not_index;
+use crate::virtual_streams::{CATEGORY_EVENTS, CATEGORY_STREAMS, ListedEvent, is_virtual_stream};
 
 /// The maximum number of events scanned for one batch.
 pub(super) const BATCH_EVENTS_MAX: usize = 512;
@@ -29,6 +31,9 @@ pub(super) struct ScriptInput {
     /// The event's position or, if it was reached through a link, the link's position.
     #[serde(skip)]
     pub position: u64,
+    /// The index of the source stream. An event that several sources list is an input for each of them.
+    #[serde(skip)]
+    source: usize,
     pub stream_id: String,
     pub sequence_number: u64,
     pub partition: Option<String>,
@@ -52,23 +57,25 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 impl ScriptInput {
-    fn new(manifest: &ScriptManifest, stored: &StoredEvent, stream: &str, content: &EventContent) -> Self {
+    fn new(manifest: &ScriptManifest, event: &ListedEvent<'_>) -> Self {
+        let ListedEvent { virtual_stream, stored, stream, content } = *event;
         let created = jiff::Timestamp::from_nanosecond(stored.row.created.into()).unwrap_or_default();
+        let partition =
+            if manifest.partitioning == Partitioning::Stream { event.subject_stream() } else { "" };
         Self {
             position: stored.position,
+            source: 0,
             stream_id: stream.to_owned(),
             sequence_number: stored.row.revision(),
-            partition: Some(
-                if manifest.partitioning == Partitioning::Stream { stream } else { "" }.to_owned(),
-            ),
+            partition: Some(partition.to_owned()),
             event_id: id_text(&stored.row.id),
             event_type: content.kind().to_owned(),
-            category: category(stream).map(str::to_owned),
-            created: format!("{created:.3}"),
+            category: virtual_stream.and_then(|name| name.strip_prefix(CATEGORY_EVENTS)).map(str::to_owned),
+            created: format!("{created:.7}"),
             is_json: content.is_json,
             body_raw: text(&content.data),
             metadata_raw: text(&content.custom),
-            link_metadata_raw: String::new(),
+            link_metadata_raw: virtual_stream.map(|_| event.entry_metadata()).unwrap_or_default(),
             deleted: None,
             is_own: false,
         }
@@ -76,29 +83,33 @@ impl ScriptInput {
 }
 
 impl ScriptManifest {
-    /// Returns the streams or virtual streams to read. An empty result means `$all`, which is also needed for
-    /// deletions because virtual streams do not contain them.
+    /// Returns the streams or virtual streams to read. An empty result means `$all`.
     fn streams(&self) -> Vec<String> {
+        let names = &self.source.names;
         match self.source.kind {
-            SourceKind::Streams => self.source.names.clone(),
-            SourceKind::Categories if !self.handlers.contains("$deleted") => {
-                self.source.names.iter().map(|name| format!("$ce-{name}")).collect()
-            }
-            _ => Vec::new(),
+            SourceKind::All => Vec::new(),
+            SourceKind::Streams => names.clone(),
+            SourceKind::Categories => names.iter().map(|name| format!("{CATEGORY_EVENTS}{name}")).collect(),
         }
     }
 
-    fn accepts_stream(&self, stream: &str) -> bool {
+    fn accepts_stream(&self, event: &ListedEvent<'_>) -> bool {
         match self.source.kind {
-            SourceKind::All => !stream.starts_with('$'),
+            SourceKind::All => !event.subject_stream().starts_with('$'),
             // A projection that read the internal projection streams would trigger itself forever.
-            SourceKind::Streams => !stream.starts_with(PREFIX),
-            SourceKind::Categories => self.source.names.iter().any(|name| category(stream) == Some(name)),
+            SourceKind::Streams | SourceKind::Categories => !event.stream.starts_with(PREFIX),
         }
     }
 
-    fn accepts_type(&self, kind: &str) -> bool {
-        self.handlers.is_empty() || self.handlers.contains("$any") || self.handlers.contains(kind)
+    fn accepts_any_type(&self) -> bool {
+        self.handlers.is_empty() || self.handlers.contains("$any")
+    }
+
+    /// Returns whether the script has a handler for an event. As in Event Store, it never receives an event
+    /// that is marked as JSON and is not.
+    fn accepts(&self, content: &EventContent) -> bool {
+        (self.accepts_any_type() || self.handlers.contains(content.kind()))
+            && (!content.is_json || serde_json::from_slice::<IgnoredAny>(&content.data).is_ok())
     }
 }
 
@@ -116,6 +127,8 @@ pub(super) struct InputPage {
     pub inputs: Vec<ScriptInput>,
     /// The position up to which `inputs` is complete.
     horizon: u64,
+    /// The number of leading sources for which `inputs` also covers the position after `horizon`.
+    sources_ahead: usize,
     /// True if there is no input after `horizon` either.
     is_at_end: bool,
     /// True if the page covers any event outside the internal projection streams.
@@ -151,23 +164,30 @@ impl InputPage {
         self.is_at_end = false;
     }
 
+    /// Leaves the event at `position` of the source with this index, and all later ones, for the next page.
+    fn end_before(&mut self, position: u64, source: usize) {
+        self.end_at(position - 1);
+        self.sources_ahead = source;
+    }
+
     /// Keeps the first `count` inputs and leaves the rest for the next page.
     pub fn truncate(&mut self, count: usize) {
         if let Some(first_left) = self.inputs.get(count) {
-            self.end_at(first_left.position - 1);
+            self.end_before(first_left.position, first_left.source);
             self.inputs.truncate(count);
         }
     }
 
     /// Returns the checkpoint after this page.
     pub fn checkpoint_after(&self, from: &ProjectionCheckpoint) -> ProjectionCheckpoint {
-        let next = |part: &StreamPage| {
-            let remaining = part.stored.iter().find(|stored| stored.position > self.horizon);
+        let next = |(source, part): (usize, &StreamPage)| {
+            let horizon = self.horizon + u64::from(source < self.sources_ahead);
+            let remaining = part.stored.iter().find(|stored| stored.position > horizon);
             (part.name.clone(), remaining.map_or(part.end, |stored| stored.revision))
         };
         ProjectionCheckpoint {
             position: self.horizon,
-            next: self.parts.iter().map(next).collect(),
+            next: self.parts.iter().enumerate().map(next).collect(),
             is_at_end: self.is_at_end,
             events: from.events + self.inputs.len() as u64,
             ..*from
@@ -190,6 +210,7 @@ impl CallContext {
                     "$all is not a stream; use fromAll() to read all events".to_owned(),
                 ));
             }
+            check_not_index(name)?;
             if !self.may_read(name).await? {
                 return Err(ProjectionHalt::Fault(format!(
                     "the projection's owner may not read the stream '{name}'"
@@ -201,31 +222,35 @@ impl CallContext {
             let last = last_position(&self.handle.store().read());
             let all = self.page_of_all(from.position + 1, BATCH_EVENTS_MAX, false).await?;
             let horizon = if all.events.is_empty() { last } else { all.next - 1 };
-            (InputPage { horizon, is_at_end: horizon >= last, ..InputPage::default() }, all.events)
+            let events = all.events.into_iter().map(|stored| ((stored.position, 0), stored)).collect();
+            (InputPage { horizon, is_at_end: horizon >= last, ..InputPage::default() }, events)
         } else {
             let page = self.query_tables(|tables| InputPage::read_streams(tables, &names, from)).await?;
-            // An event can appear in several virtual streams, so deduplicate by position.
-            let all = page.parts.iter().flat_map(|part| &part.stored);
-            let merged: BTreeMap<_, _> = all.map(|stored| (stored.position, stored.clone())).collect();
-            (page, merged.into_values().collect())
+            let mut merged = BTreeMap::new();
+            for (source, part) in page.parts.iter().enumerate() {
+                merged.extend(part.stored.iter().map(|stored| ((stored.position, source), stored.clone())));
+            }
+            (page, merged)
         };
         if let Some(until) = until.filter(|until| *until <= page.horizon) {
             (page.horizon, page.is_at_end) = (until, true);
         }
         let (mut bytes, range) = (0, from.position + 1..=page.horizon);
-        for stored in stored.iter().filter(|stored| range.contains(&stored.position)) {
+        for (&(_, source), stored) in stored.iter().filter(|(_, stored)| range.contains(&stored.position)) {
             if bytes > BATCH_BYTES {
-                page.end_at(stored.position - 1);
+                page.end_before(stored.position, source);
                 break;
             }
             let (stream, content) = self.content(stored).await?;
             let stream = text(&stream);
             page.has_user_events |= !stream.starts_with(PREFIX);
-            if let Some(input) = self.to_script_input(manifest, stored, &stream, &content).await? {
+            let virtual_stream = names.get(source).map(String::as_str).filter(|name| is_virtual_stream(name));
+            let event = ListedEvent { virtual_stream, stored, stream: &stream, content: &content };
+            if let Some(input) = self.to_script_input(manifest, &event).await? {
                 let texts =
                     [&input.event_type, &input.body_raw, &input.metadata_raw, &input.link_metadata_raw];
                 bytes += texts.map(String::len).iter().sum::<usize>();
-                page.inputs.push(input);
+                page.inputs.push(ScriptInput { source, ..input });
             }
         }
         Ok(page)
@@ -234,45 +259,49 @@ impl CallContext {
     async fn to_script_input(
         &self,
         manifest: &ScriptManifest,
-        stored: &StoredEvent,
-        stream: &str,
-        content: &EventContent,
+        event: &ListedEvent<'_>,
     ) -> Result<Option<ScriptInput>, EventStoreError> {
-        let deletion = match metadata_target(stream) {
-            _ if !manifest.handlers.contains("$deleted") => None,
-            Some(deleted_stream) => {
-                (limits(content).truncate_before == DELETED).then_some((deleted_stream, "soft"))
-            }
-            None => (stored.row.revision() == TOMBSTONE).then_some((stream, "hard")),
-        };
-        if let Some((deleted_stream, deletion_kind)) = deletion {
-            let is_relevant =
-                manifest.accepts_stream(deleted_stream) && self.may_read(deleted_stream).await?;
-            return Ok(is_relevant.then(|| ScriptInput {
-                deleted: Some(deletion_kind),
-                ..ScriptInput::new(manifest, stored, deleted_stream, content)
-            }));
-        }
-        let is_link = content.kind() == LINK;
-        let accepts_links = manifest.source.kind != SourceKind::All || manifest.includes_links;
-        let is_wanted = if is_link { accepts_links } else { manifest.accepts_type(content.kind()) };
-        if !is_wanted
-            || !manifest.accepts_stream(stream)
-            || !self.is_readable_in_own_stream(stream.as_bytes(), stored).await?
-        {
+        let ListedEvent { virtual_stream, stored, stream, content } = *event;
+        if !manifest.accepts_stream(event) {
             return Ok(None);
         }
-        if !is_link {
-            return Ok(Some(ScriptInput::new(manifest, stored, stream, content)));
+        if let Some(name) = virtual_stream.filter(|name| name.starts_with(CATEGORY_STREAMS)) {
+            let reference =
+                ListedEvent { virtual_stream: None, stored, stream: name, content: &event.entry() };
+            let input =
+                ScriptInput { sequence_number: stored.revision, ..ScriptInput::new(manifest, &reference) };
+            return Ok(manifest.accepts(reference.content).then_some(input));
         }
-        let target =
-            self.resolve_link(content).await?.filter(|target| manifest.accepts_type(target.content.kind()));
-        Ok(target.map(|target| ScriptInput {
+        if event.is_deletion() {
+            let is_relevant =
+                manifest.handlers.contains("$deleted") && self.may_read(event.subject_stream()).await?;
+            let deleted = Some(if stored.row.revision() == TOMBSTONE { "hard" } else { "soft" });
+            return Ok(is_relevant.then(|| ScriptInput { deleted, ..ScriptInput::new(manifest, event) }));
+        }
+        let (reads_all, is_link) = (manifest.source.kind == SourceKind::All, content.kind() == LINK);
+        let resolves = is_link && !reads_all;
+        if !resolves && (!manifest.accepts(content) || (is_link && !manifest.includes_links)) {
+            return Ok(None);
+        }
+        // Event Store reads its log for these, and the log has deleted events until they are scavenged.
+        let includes_deleted =
+            if reads_all { manifest.accepts_any_type() } else { resolves && virtual_stream.is_some() };
+        let is_readable = if includes_deleted {
+            self.may_read(stream).await?
+        } else {
+            self.is_readable_in_own_stream(stream.as_bytes(), stored).await?
+        };
+        if !is_readable || !resolves {
+            return Ok(is_readable.then(|| ScriptInput::new(manifest, event)));
+        }
+        let Some(target) = self.resolve_link(content).await? else { return Ok(None) };
+        // Take the partition and category from the link, since regrouping events is the purpose of links.
+        let resolved = ListedEvent { stored: &target.stored, content: &target.content, ..*event };
+        Ok(manifest.accepts(&target.content).then(|| ScriptInput {
             position: stored.position,
             link_metadata_raw: text(&content.custom),
             stream_id: text(&target.stream),
-            // Take the partition and category from the link, since regrouping events is the purpose of links.
-            ..ScriptInput::new(manifest, &target.stored, stream, &target.content)
+            ..ScriptInput::new(manifest, &resolved)
         }))
     }
 }

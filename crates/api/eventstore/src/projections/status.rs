@@ -3,16 +3,20 @@
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::projections::statistics_resp::Details;
 use quorate_models::streams::last_position;
+use serde_json::json;
 
-use super::management::{SYSTEM_PROJECTIONS, not_found};
+use super::management::not_found;
 use super::storage::{
     self, CATALOG, ProjectionCatalog, ProjectionCheckpoint, ProjectionDefinition, ProjectionMode,
     ProjectionPhase,
 };
 use crate::CallContext;
 use crate::access::{OPERATORS, Requirement, StreamPermission};
+use crate::computed_streams::ComputedContent;
+use crate::consistency::ReadConsistency;
 use crate::error::EventStoreError;
 use crate::operations::OPERATOR_REQUIREMENTS;
+use crate::virtual_streams::rules::SYSTEM_PROJECTIONS;
 
 /// Selects the raw state or the result that the script derives from it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -24,10 +28,7 @@ pub(super) enum StateView {
 impl CallContext {
     async fn definition(&self, name: &str) -> Result<ProjectionDefinition, EventStoreError> {
         if SYSTEM_PROJECTIONS.contains(&name) {
-            return Ok(ProjectionDefinition {
-                phase: ProjectionPhase::Running,
-                ..ProjectionDefinition::default()
-            });
+            return self.system_definition(name).await;
         }
         Ok(self.load_value(&storage::definition_stream(name)).await?.value)
     }
@@ -41,11 +42,22 @@ impl CallContext {
     ) -> Result<ProjectionDefinition, EventStoreError> {
         self.read_index().await?;
         let definition = self.definition(name).await?;
-        if !is_privileged && !self.owns(&definition) {
-            self.authorize(&[Requirement::Stream(StreamPermission::Read, storage::result_stream(name, ""))])
-                .await?;
+        if !is_privileged {
+            self.authorize_state(name, &definition).await?;
         }
         if definition.exists() { Ok(definition) } else { Err(not_found(name)) }
+    }
+
+    /// Checks that the caller owns a projection or may read its results.
+    async fn authorize_state(
+        &self,
+        name: &str,
+        definition: &ProjectionDefinition,
+    ) -> Result<(), EventStoreError> {
+        if self.owns(definition) {
+            return Ok(());
+        }
+        self.authorize(&[Requirement::Stream(StreamPermission::Read, storage::result_stream(name, ""))]).await
     }
 
     pub(super) async fn visible_definition(
@@ -83,6 +95,50 @@ impl CallContext {
         Ok(json.filter(|json| json != "null"))
     }
 
+    /// Returns the current event of `$projections-NAME` or `$projections-NAME-checkpoint`, given what follows
+    /// the first dash.
+    pub(crate) async fn computed_projection_event(
+        &self,
+        rest: &str,
+    ) -> Result<Option<ComputedContent>, EventStoreError> {
+        let definition = self.definition(rest).await?;
+        if definition.exists() {
+            let changes = self.stream_row_or_default(&storage::definition_stream(rest)).await?.count;
+            let data = json!({
+                "handlerType": if SYSTEM_PROJECTIONS.contains(&rest) { "native" } else { "JS" },
+                "query": definition.query, "mode": format!("{:?}", definition.mode),
+                "enabled": definition.phase == ProjectionPhase::Running,
+                "emitEnabled": definition.emits, "trackEmittedStreams": definition.tracks,
+                "epoch": definition.epoch, "version": definition.version, "runAs": { "name": definition.owner },
+            })
+            .to_string();
+            let revision = changes.checked_sub(1).unwrap_or(definition.version);
+            return Ok(Some(ComputedContent { revision, kind: "$ProjectionUpdated", data, metadata: None }));
+        }
+        let Some(name) = rest.strip_suffix("-checkpoint") else { return Ok(None) };
+        let definition = self.definition(name).await?;
+        let stored = self.load_value::<ProjectionCheckpoint>(&storage::checkpoint_stream(name)).await?;
+        let (revision, checkpoint) = if SYSTEM_PROJECTIONS.contains(&name) {
+            let position = last_position(&self.handle.store().read());
+            (position, ProjectionCheckpoint { position, ..stored.value })
+        } else if definition.exists() && stored.count > 0 && stored.value.epoch == definition.epoch {
+            (stored.count - 1, stored.value)
+        } else {
+            return Ok(None);
+        };
+        let mut metadata = json!({ "$c": checkpoint.position, "$p": checkpoint.position });
+        if !checkpoint.next.is_empty() {
+            metadata["$s"] =
+                checkpoint.next.into_iter().map(|(stream, next)| (stream, next.cast_signed() - 1)).collect();
+        }
+        // The event includes the state, so the caller must be allowed to read that too.
+        self.authorize_state(name, &definition).await?;
+        let state = self.latest_event(&storage::state_stream(name, "")).await?.value;
+        let data =
+            format!("[{}]", state.as_ref().map_or("{}".into(), |state| String::from_utf8_lossy(&state.data)));
+        Ok(Some(ComputedContent { revision, kind: "$ProjectionCheckpoint", data, metadata: Some(metadata) }))
+    }
+
     pub(super) async fn statistics(&self, name: &str) -> Result<Details, EventStoreError> {
         self.details(name, self.visible_definition(name).await?).await
     }
@@ -93,7 +149,7 @@ impl CallContext {
         mode_filter: impl Fn(ProjectionMode) -> bool,
     ) -> Result<Vec<Details>, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
-        self.read_index().await?;
+        self.prepare_read(ReadConsistency::LocalWithoutQuorum).await?;
         self.list_projections(&SYSTEM_PROJECTIONS, mode_filter).await
     }
 

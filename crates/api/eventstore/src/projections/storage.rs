@@ -17,8 +17,10 @@ use crate::error::EventStoreError;
 use crate::record::EventContent;
 
 /// The name prefix of these streams.
-pub(crate) const PREFIX: &str = "$projections-$";
-pub(super) const CATALOG: &str = "$projections-$all";
+pub(crate) const PREFIX: &str = quorate_models::streams::PRIVATE_PREFIX;
+pub(super) const CATALOG: &str = "$projections-$catalog";
+/// The log of created and deleted projections. It exists only for clients, in Event Store's format.
+pub(super) const REGISTRY: &str = "$projections-$all";
 
 /// The number of bytes written to one of these streams after which the leader is prompted to reclaim the
 /// space.
@@ -133,13 +135,13 @@ pub(super) struct ProjectionCheckpoint {
 }
 
 /// The value that a stream held when it had `count` events.
-pub(super) struct VersionedValue<T> {
+pub(crate) struct VersionedValue<T> {
     pub value: T,
     pub count: u64,
 }
 
 /// Returns a check that the stream still has exactly `count` events.
-pub(super) fn check_unchanged(stream: &str, count: u64) -> StreamCheck {
+pub(crate) fn check_unchanged(stream: &str, count: u64) -> StreamCheck {
     let expected = count.checked_sub(1).map_or(ExpectedState::NoStream, ExpectedState::Revision);
     StreamCheck { stream: stream.to_owned().into(), expected }
 }
@@ -175,6 +177,12 @@ pub(super) fn replace_write(stream: &str, count: u64, content: &EventContent) ->
     write
 }
 
+/// Returns the write that adds an event about a projection to the [`REGISTRY`].
+pub(super) fn registry_write(kind: &'static str, name: &str) -> StreamWrite {
+    let content = EventContent { kind: kind.into(), data: name.to_owned().into(), ..EventContent::default() };
+    StreamWrite { metadata_for: None, ..replace_write(REGISTRY, 0, &content) }
+}
+
 pub(super) fn json_content(kind: &'static str, value: &impl Serialize) -> EventContent {
     let data = serde_json::to_vec(value).expect("all map keys are strings").into();
     EventContent { is_json: true, kind: kind.into(), custom: Bytes::new(), data }
@@ -203,7 +211,7 @@ impl EventStoreState {
         })
     }
 
-    pub(super) async fn load_value<T: DeserializeOwned + Default>(
+    pub(crate) async fn load_value<T: DeserializeOwned + Default>(
         &self,
         name: &str,
     ) -> Result<VersionedValue<T>, EventStoreError> {

@@ -531,6 +531,7 @@ fn start_server_blocking(
     let exporter = TraceExporter::from_config(&validated)?;
     let api_config = crate::Config {
         bodies: validated.bodies.clone(),
+        data_dir: validated.config.member.data_dir.clone(),
         traces: exporter.as_ref().map(TraceExporter::traces),
         ..options.api.clone()
     };

@@ -21,11 +21,13 @@ use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, BodySender, MemoryReservation, ShutdownSignal, body_channel};
 
 use super::dispatch::Dispatcher;
+use super::latencies::AckTimer;
 use super::{name, not_found, rejection_error, status};
 use crate::access::{Requirement, StreamPermission};
 use crate::error::{EventStoreError, STOPPED};
-use crate::record::{event_id, is_virtual_stream};
+use crate::record::event_id;
 use crate::render::{EventFormat, event_id_in_stream};
+use crate::virtual_streams::is_virtual_stream;
 use crate::{CallContext, MESSAGE_TIMEOUT, RequestMessages};
 
 /// The interval at which a node renews its session.
@@ -71,6 +73,8 @@ struct ConnectedConsumer {
     /// The delivery positions, by the event ID that the client uses in acknowledgements.
     positions: HashMap<EventId, DeliveryPosition>,
     _admission: MemoryReservation,
+    /// Present if the subscription has extra statistics enabled.
+    timer: Option<AckTimer>,
 }
 
 /// Returns the virtual stream that an event was read from, or `None` if it was read from its own stream.
@@ -170,6 +174,7 @@ impl CallContext {
             sent: BTreeMap::new(),
             positions: HashMap::new(),
             _admission: admission,
+            timer: settings.extra_statistics.then(|| self.latencies.start(number)),
         })
     }
 
@@ -256,6 +261,9 @@ impl CallContext {
             match self.render_delivery(consumer.format, &subscription, position, retries).await? {
                 Some((id, event)) => {
                     consumer.positions.insert(id, position);
+                    if let Some(timer) = &mut consumer.timer {
+                        timer.sent_at.insert(position, Instant::now());
+                    }
                     consumer.sent.insert(position, retries);
                     self.responses.push(outgoing, encode_response(read_resp::Content::Event(event)))?;
                 }
@@ -265,6 +273,9 @@ impl CallContext {
         if consumer.positions.len() > 4 * IN_FLIGHT_MAX as usize {
             let sent = &consumer.sent;
             consumer.positions.retain(|_, position| sent.contains_key(position));
+            if let Some(timer) = &mut consumer.timer {
+                timer.sent_at.retain(|position, _| sent.contains_key(position));
+            }
         }
         self.settle(consumer, unreadable).await.map(|()| has_more)
     }
@@ -292,7 +303,12 @@ impl CallContext {
         {
             rendered.event = rendered.link.take();
         }
-        if rendered.event.is_none() {
+        // The link to a tombstone never resolves, but it is what tells the consumer of the deletion.
+        let is_deletion = || {
+            let metadata = rendered.link.as_ref().map(|link| &link.custom_metadata[..]).unwrap_or_default();
+            virtual_stream.is_some() && quorate_net::json::field::<i64>(metadata, "$deleted").is_some()
+        };
+        if rendered.event.is_none() && !is_deletion() {
             return Ok(None);
         }
         let event = read_resp::ReadEvent {
@@ -349,6 +365,9 @@ impl CallContext {
             };
             let positions = ids.into_iter().filter_map(|id| consumer.positions.remove(&event_id(Some(id))?));
             settled.extend(positions.map(|position| Settlement { position, outcome: outcome.clone() }));
+        }
+        if let Some(timer) = &mut consumer.timer {
+            settled.iter().for_each(|event| timer.record_response(event.position));
         }
         self.settle(consumer, settled).await?;
         if should_stop {

@@ -19,8 +19,10 @@ use crate::CallContext;
 use crate::appending::AppendBatch;
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
+use crate::metadata::metadata_target;
 use crate::reading::is_too_old;
-use crate::record::{EventContent, LINK, ProposedEvent, id_text, id_to_wire};
+use crate::record::{EventContent, LINK, ProposedEvent, id_text, id_to_wire, linked_stream};
+use crate::virtual_streams::rules::{ListingRules, correlation_id};
 
 /// The number of events that are read at a time.
 const PAGE_SIZE: usize = 256;
@@ -30,7 +32,6 @@ const PAGES_MAX: usize = 16;
 const SKIPPED_EVENTS_MAX: u64 = 4096;
 /// The number of hash buckets. Streams map to buckets, and buckets map to consumers.
 const BUCKETS: u64 = 1024;
-const CORRELATION_ID_FIELD: &str = "$correlationId";
 
 /// The dispatcher of one subscription.
 pub(super) struct Dispatcher {
@@ -59,7 +60,7 @@ impl DispatchPlan {
     }
 }
 
-pub(super) fn hash_parts(parts: &[&[u8]]) -> [u8; 16] {
+pub(crate) fn hash_parts(parts: &[&[u8]]) -> [u8; 16] {
     let mut hasher = Sha256::new();
     parts.iter().for_each(|part| {
         hasher.update((part.len() as u64).to_be_bytes());
@@ -113,13 +114,21 @@ impl Dispatcher {
 }
 
 /// Returns the key by which an event is pinned to a consumer.
-fn pinning_key(strategy: ConsumerStrategy, stream_name: &[u8], content: &EventContent) -> Vec<u8> {
+fn pinning_key(
+    strategy: ConsumerStrategy,
+    rules: &ListingRules,
+    stream_name: &[u8],
+    content: &EventContent,
+) -> Vec<u8> {
     if strategy == ConsumerStrategy::PinnedByCorrelation
-        && let Some(correlation) = quorate_net::json::field::<String>(&content.custom, CORRELATION_ID_FIELD)
+        && let Some(correlation) = correlation_id(&content.custom, &rules.correlation_property)
     {
         return correlation.into_bytes();
     }
-    stream_name.to_vec()
+    // A link or a deletion goes to the consumer that has the other events of its stream.
+    let stream = std::str::from_utf8(stream_name).unwrap_or_default();
+    let stream = linked_stream(content.kind(), &content.data).unwrap_or(stream);
+    metadata_target(stream).unwrap_or(stream).into()
 }
 
 /// Returns true if `consumer` dispatches for the subscription. That is the oldest consumer, not counting HTTP
@@ -242,6 +251,7 @@ impl CallContext {
         plan: &mut DispatchPlan,
     ) -> Result<u64, EventStoreError> {
         let mut next = subscription.next[0].max(dispatcher.scanned_to);
+        let rules = if dispatcher.is_pinned() { self.load_rules().await? } else { self.rules.get() };
         for _ in 0..PAGES_MAX {
             let page = self.read_source_page(subscription, next).await?;
             for (offset, stored, is_retained) in &page.events {
@@ -253,7 +263,7 @@ impl CallContext {
                     let (stream_name, content) = self.content(stored).await?;
                     is_wanted = subscription.name.source != ALL
                         || dispatcher.filter.matches(&stream_name, content.kind());
-                    pin_key = pinning_key(dispatcher.strategy, &stream_name, &content);
+                    pin_key = pinning_key(dispatcher.strategy, &rules, &stream_name, &content);
                 }
                 if is_wanted && !dispatcher.assign(plan, position, &pin_key) {
                     return Ok(*offset);
@@ -325,7 +335,8 @@ impl CallContext {
             return Ok(Vec::new());
         };
         let (stream_name, content) = self.content(&stored).await?;
-        Ok(pinning_key(strategy, &stream_name, &content))
+        let rules = self.load_rules().await?;
+        Ok(pinning_key(strategy, &rules, &stream_name, &content))
     }
 
     /// Appends events to the subscription's parked stream. This is idempotent.
@@ -360,7 +371,7 @@ impl CallContext {
             let proposed =
                 ProposedEvent::new(id_to_wire(&id, true), LINK, false, custom.to_string().into(), link);
             let mut batch = AppendBatch::default();
-            batch.add(self, &parked, proposed)?;
+            batch.add(self, proposed)?;
             self.as_node().append_to(&parked, ExpectedState::Any, batch).await?;
             tracing::debug!(
                 subscription = subscription.name.name,

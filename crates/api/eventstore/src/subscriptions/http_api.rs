@@ -20,7 +20,7 @@ use quorate_models::streams::subscriptions::{
 };
 use quorate_net::listener::{Body, RequestBody, ShutdownSignal, TEXT, not_allowed, read_full_body, reply};
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::IgnoredAny;
 
 use super::consumer::{RENEW_INTERVAL, virtual_stream_of};
 use super::dispatch::Dispatcher;
@@ -61,6 +61,9 @@ struct HttpSettings {
     resolve_links: bool,
     #[serde(rename = "startfrom")]
     start_from: i64,
+    /// The start as text, which the settings in a status have. Only `start_from` counts.
+    #[serde(rename = "startposition")]
+    _start_position: IgnoredAny,
     #[serde(rename = "messagetimeoutmilliseconds")]
     timeout_ms: i32,
     #[serde(rename = "extrastatistics")]
@@ -92,6 +95,7 @@ impl Default for HttpSettings {
         Self {
             resolve_links: false,
             start_from: 0,
+            _start_position: IgnoredAny,
             timeout_ms: 10_000,
             extra_statistics: false,
             retries_max: 10,
@@ -181,9 +185,8 @@ impl CallContext {
         let done = || Ok(reply(StatusCode::OK, TEXT, ""));
         match (request.method(), &parts[..]) {
             (&Method::GET, []) => {
-                let pages: Vec<Value> =
-                    self.subscriptions_info(None).await?.iter().map(status::to_json).collect();
-                Ok(json_page(&pages.into()))
+                let all = self.subscriptions_info(None).await?;
+                Ok(json_page(&status::list_json(&self.base_url(request.headers()), &all, &query)?))
             }
             (&Method::POST, ["restart"]) => {
                 // There is nothing to restart, because all subscription state is in the log.
@@ -196,12 +199,12 @@ impl CallContext {
                 Ok(self.handle_atom_request(with_path(request, &path)?).await)
             }
             (&Method::GET, [source]) => {
-                let pages: Vec<Value> =
-                    self.subscriptions_info(Some(source)).await?.iter().map(status::to_json).collect();
-                Ok(json_page(&pages.into()))
+                let all = self.subscriptions_info(Some(source)).await?;
+                Ok(json_page(&status::list_json(&self.base_url(request.headers()), &all, "")?))
             }
             (&Method::GET, [source, name, "info"]) => {
-                Ok(json_page(&status::to_json(&self.subscription_info(&named(source, name)).await?)))
+                let info = self.subscription_info(&named(source, name)).await?;
+                Ok(json_page(&status::to_json(&self.base_url(request.headers()), &info)))
             }
             (&Method::PUT | &Method::POST, [source, name]) => {
                 self.create_or_update_subscription(request, named(source, name)).await

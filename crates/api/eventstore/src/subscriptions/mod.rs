@@ -8,6 +8,8 @@
 mod consumer;
 mod dispatch;
 mod http_api;
+mod latencies;
+mod parked;
 mod rates;
 pub(super) mod settings;
 mod status;
@@ -20,23 +22,25 @@ use quorate_eventstore_wire::eventstore::persistent_subscriptions::{
 };
 use quorate_eventstore_wire::eventstore::{Empty, StreamIdentifier};
 use quorate_models::streams::subscriptions::{
-    self, SubscriptionCommand, SubscriptionName, SubscriptionResult,
+    self, DeliverySource, SubscriptionCommand, SubscriptionName, SubscriptionResult,
 };
-use quorate_models::streams::{AppendCommand, Command, NAME_BYTES_MAX, StreamsResult};
+use quorate_models::streams::{Command, NAME_BYTES_MAX, StreamsResult};
 use quorate_net::grpc::{self, Code};
 
 use super::access::{OPERATORS, Requirement};
 use super::appending::stream_name_of;
+use super::consistency::ReadConsistency;
 use super::error::EventStoreError;
 use super::reading::ALL;
-use super::write_result::WriteError;
 use super::{CallContext, RequestMessages, read_unary};
 use settings::SubscriptionSpec;
 
 pub(super) use consumer::SessionRenewal;
+pub(super) use dispatch::hash_parts;
 pub(super) use http_api::HttpConsumers;
+pub(super) use latencies::AckLatencies;
 pub(super) use rates::SettlementRates;
-pub(super) use status::metrics;
+pub(super) use status::{SubscriptionMetrics, checkpoint_event, config_entries, metrics};
 
 /// The requirements for creating, updating and deleting subscriptions.
 const MANAGE_REQUIREMENTS: [Requirement; 1] = [Requirement::Group(OPERATORS)];
@@ -189,7 +193,21 @@ impl CallContext {
         &self,
         command: SubscriptionCommand,
     ) -> Result<SubscriptionResult, EventStoreError> {
-        self.as_node().propose_subscription_command(&[], command).await
+        let is_replayed = |source| source == DeliverySource::Parked;
+        let settles_replayed = match &command {
+            SubscriptionCommand::Settle { subscription, settled, .. } => {
+                settled.iter().any(|event| is_replayed(event.position.source)).then_some(*subscription)
+            }
+            SubscriptionCommand::Parked { subscription, positions } => {
+                positions.iter().any(|position| is_replayed(position.source)).then_some(*subscription)
+            }
+            _ => None,
+        };
+        let result = self.as_node().propose_subscription_command(&[], command).await?;
+        if let Some(subscription) = settles_replayed {
+            self.discard_replayed(subscription).await?;
+        }
+        Ok(result)
     }
 
     /// Proposes a command that creates, updates or deletes a subscription.
@@ -205,6 +223,8 @@ impl CallContext {
     }
 
     pub(super) async fn create_subscription(&self, options: GroupOptions) -> Result<(), EventStoreError> {
+        // Validating the options compiles the filter.
+        self.authorize(&MANAGE_REQUIREMENTS).await?;
         let SubscriptionSpec { subscription, limits: settings, start } =
             SubscriptionSpec::from_options(options)?;
         self.manage_subscription(
@@ -215,6 +235,7 @@ impl CallContext {
     }
 
     pub(super) async fn update_subscription(&self, mut options: GroupOptions) -> Result<(), EventStoreError> {
+        self.authorize(&MANAGE_REQUIREMENTS).await?;
         let requested = SubscriptionSpec::from_options(options.clone())?;
         // The filter cannot be changed, and update requests do not repeat it.
         let existing = subscriptions::find(&self.handle.store().read(), &requested.subscription);
@@ -236,7 +257,9 @@ impl CallContext {
             &subscription,
             SubscriptionCommand::Delete { subscription: subscription.clone() },
         )
-        .await
+        .await?;
+        // A new subscription of the same name must not inherit them.
+        self.discard_parked(&subscription, u64::MAX).await
     }
 
     /// Redelivers parked events: all of them, or those before revision `until` of the parked stream.
@@ -262,19 +285,7 @@ impl CallContext {
         until: Option<u64>,
     ) -> Result<(), EventStoreError> {
         self.subscription_info(&subscription).await?;
-        let name = parked_stream(&subscription);
-        let parked = self.stream_row(&name).await?.unwrap_or_default().visible();
-        let until = until.unwrap_or(u64::MAX).min(parked.end);
-        if until <= parked.start {
-            return Ok(());
-        }
-        let append =
-            AppendCommand { writes: vec![self.truncation_write(&name, until).await?], checks: Vec::new() };
-        match self.write(&MANAGE_REQUIREMENTS, &Command::Append(append)).await {
-            Ok(_) => Ok(()),
-            Err(WriteError::Conflict { .. }) => Err(super::error::TOO_BUSY.into()),
-            Err(WriteError::Request(error)) => Err(error),
-        }
+        self.discard_parked(&subscription, until.unwrap_or(u64::MAX)).await
     }
 
     async fn subscription_info(&self, name: &SubscriptionName) -> Result<SubscriptionInfo, EventStoreError> {
@@ -282,7 +293,7 @@ impl CallContext {
         self.authorize(&MANAGE_REQUIREMENTS).await?;
         let found = subscriptions::find(&self.handle.store().read(), name);
         let (number, subscription) = found.ok_or_else(|| not_found(name))?;
-        self.query_tables(|tables| status::info(tables, &self.rates, number, &subscription)).await
+        self.query_tables(|tables| status::info(tables, self, number, &subscription)).await
     }
 
     /// Returns information on all subscriptions, or on those of `source`. Fails if `source` has none.
@@ -290,14 +301,13 @@ impl CallContext {
         &self,
         source: Option<&str>,
     ) -> Result<Vec<SubscriptionInfo>, EventStoreError> {
-        self.read_index().await?;
+        self.prepare_read(ReadConsistency::LocalWithoutQuorum).await?;
         self.authorize(&MANAGE_REQUIREMENTS).await?;
         let mut groups = subscriptions::list_subscriptions(&self.handle.store().read());
         groups.retain(|(_, subscription)| source.is_none_or(|source| subscription.name.source == source));
         let (mut infos, mut memory) = (Vec::with_capacity(groups.len()), self.responses.page());
         for (number, subscription) in groups {
-            let info =
-                self.query_tables(|tables| status::info(tables, &self.rates, number, &subscription)).await?;
+            let info = self.query_tables(|tables| status::info(tables, self, number, &subscription)).await?;
             memory.add(&info)?;
             infos.push(info);
         }

@@ -17,6 +17,7 @@ use quorate_net::grpc::Code;
 use super::name;
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
+use crate::virtual_streams::indexes::check_not_index;
 
 const TICKS_PER_MS: i64 = 10_000;
 const NANOS_PER_MS: u64 = 1_000_000;
@@ -116,6 +117,7 @@ impl SubscriptionSpec {
             None => return Err(EventStoreError::invalid("the request does not specify a stream")),
         };
         let subscription = name(stream, options.group_name)?;
+        check_not_index(&subscription.source)?;
         let failed = |reason: &str| EventStoreError::subscription_failed(&subscription, reason);
         if ConsumerStrategy::from_settings(&settings).is_none() {
             return Err(failed(&format!("Consumer strategy {} does not exist.", settings.consumer_strategy)));
@@ -198,6 +200,26 @@ pub(super) fn keep_filter(options: &mut GroupOptions, existing: Option<&Persiste
 
 pub(super) fn strategy(settings: &Settings) -> ConsumerStrategy {
     ConsumerStrategy::from_settings(settings).unwrap_or(ConsumerStrategy::RoundRobin)
+}
+
+/// Describes the filter of a subscription to `$all` as Event Store stores it. Returns null if it has none.
+pub(super) fn describe_filter(options: &GroupOptions) -> serde_json::Value {
+    use quorate_eventstore_wire::eventstore::streams::read_req::options::filter_options::Filter;
+    let Some(StreamOption::All(all)) = &options.stream_option else { return serde_json::Value::Null };
+    let Some(all_options::FilterOption::Filter(filter)) = &all.filter_option else {
+        return serde_json::Value::Null;
+    };
+    let (context, expression) = match &filter.filter {
+        Some(Filter::StreamIdentifier(expression)) => ("streamid", expression),
+        Some(Filter::EventType(expression)) => ("eventtype", expression),
+        None => return serde_json::Value::Null,
+    };
+    let (kind, data) = if expression.prefix.is_empty() {
+        ("regex", expression.regex.clone())
+    } else {
+        ("prefix", expression.prefix.join(","))
+    };
+    serde_json::json!({ "context": context, "type": kind, "data": data, "isAllStream": true })
 }
 
 pub(super) fn filter(options: GroupOptions) -> EventFilter {

@@ -8,14 +8,18 @@ use quorate_ids::MemberId;
 use quorate_models::streams::subscriptions::{
     self, Consumer, PersistentSubscription, SubscriptionName, SubscriptionStart,
 };
-use quorate_models::streams::{last_position, stream};
+use quorate_models::streams::{last_position, read_stream, stream};
 use quorate_store::{MissingLeaf, Tables};
 use serde_json::{Value, json};
 
-use super::settings::{checkpoint_after_ms, options, strategy, timeout_ms};
-use super::{ALL, SettlementRates, parked_stream};
+use super::settings::{checkpoint_after_ms, describe_filter, options, strategy, timeout_ms};
+use super::{ALL, parked_stream};
 use crate::EventStoreState;
+use crate::atom::feed::percent_encode;
+use crate::computed_streams::ComputedContent;
 use crate::error::EventStoreError;
+use crate::http::query_parameter;
+use crate::reading::now_nanos;
 
 fn clamped(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
@@ -24,6 +28,13 @@ fn clamped(number: impl TryInto<i32>) -> i32 {
 /// Formats a position in the subscription's source.
 fn format_position(subscription: &PersistentSubscription, position: i128) -> String {
     if subscription.name.source == ALL { format!("C:{position}/P:{position}") } else { position.to_string() }
+}
+
+fn start_position(subscription: &PersistentSubscription) -> String {
+    match subscription.start {
+        SubscriptionStart::At(position) => format_position(subscription, position.into()),
+        SubscriptionStart::End => format_position(subscription, -1),
+    }
 }
 
 /// Returns the stored description of a consumer: its user and node, and the connection name on a second line.
@@ -45,28 +56,53 @@ fn parked_count(tables: &Tables, subscription: &PersistentSubscription) -> Resul
     Ok(visible.end.saturating_sub(visible.start.max(subscription.next[1])))
 }
 
-/// Returns four numbers per subscription: consumers, events in flight, events not yet dispatched, and parked
-/// events.
-pub(crate) async fn metrics(
-    shared: &EventStoreState,
-) -> Result<Vec<(SubscriptionName, [u64; 4])>, EventStoreError> {
+/// The metrics of one subscription.
+pub(crate) struct SubscriptionMetrics {
+    pub name: SubscriptionName,
+    pub consumers: i64,
+    pub in_flight: i64,
+    pub undelivered: i64,
+    pub settled: i64,
+    pub parked: i64,
+    pub oldest_parked_secs: i64,
+    /// The revision or position of the source's newest event, or -1.
+    pub last_known: i64,
+    /// The revision or position up to which all events are settled, or -1.
+    pub checkpoint: i64,
+}
+
+pub(crate) async fn metrics(shared: &EventStoreState) -> Result<Vec<SubscriptionMetrics>, EventStoreError> {
+    const NANOS_PER_SECOND: u64 = 1_000_000_000;
     let all = subscriptions::list_subscriptions(&shared.handle.store().read());
     let mut metrics = Vec::with_capacity(all.len());
     for (number, subscription) in all {
         let values = shared.query_tables(|tables| {
-            let lag = source_end(tables, &subscription)?.saturating_sub(subscription.next[0]);
+            let (end, parked) = (source_end(tables, &subscription)?, parked_count(tables, &subscription)?);
+            let row = stream(tables, parked_stream(&subscription.name).as_bytes())?.unwrap_or_default();
+            let oldest = read_stream(tables, &row, row.count - parked, 1, false)?.pop();
+            let age_nanos = oldest.map_or(0, |oldest| now_nanos().saturating_sub(oldest.row.created));
             let consumers = subscriptions::consumers(tables, number);
-            let in_flight = consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as u64).sum();
-            Ok([consumers.len() as u64, in_flight, lag, parked_count(tables, &subscription)?])
+            Ok(SubscriptionMetrics {
+                name: subscription.name.clone(),
+                consumers: consumers.len() as i64,
+                in_flight: consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as i64).sum(),
+                undelivered: end.saturating_sub(subscription.next[0]).cast_signed(),
+                settled: subscription.settled.cast_signed(),
+                parked: parked.cast_signed(),
+                oldest_parked_secs: (age_nanos / NANOS_PER_SECOND).cast_signed(),
+                last_known: end.wrapping_sub(1).cast_signed(),
+                checkpoint: subscriptions::checkpoint(tables, number, &subscription)
+                    .wrapping_sub(1)
+                    .cast_signed(),
+            })
         });
-        let values = values.await?;
-        metrics.push((subscription.name, values));
+        metrics.push(values.await?);
     }
     Ok(metrics)
 }
 
-fn connection(rates: &SettlementRates, number: u64, consumer: &Consumer) -> ConnectionInfo {
-    let rate = rates.rate(number, consumer.settled, Instant::now());
+fn connection(shared: &EventStoreState, number: u64, consumer: &Consumer) -> ConnectionInfo {
+    let rate = shared.rates.rate(number, consumer.settled, Instant::now());
     let in_flight = consumer.in_flight.len();
     let (identity, name) = consumer.description.rsplit_once('\n').unwrap_or((&consumer.description, ""));
     let (user, node) = identity.rsplit_once('@').unwrap_or(("", identity));
@@ -79,13 +115,13 @@ fn connection(rates: &SettlementRates, number: u64, consumer: &Consumer) -> Conn
         available_slots: clamped(consumer.capacity as usize - in_flight.min(consumer.capacity as usize)),
         in_flight_messages: clamped(in_flight),
         connection_name: if name.is_empty() { node } else { name }.to_owned(),
-        ..ConnectionInfo::default()
+        observed_measurements: shared.latencies.measurements(number),
     }
 }
 
 pub(super) fn info(
     tables: &Tables,
-    rates: &SettlementRates,
+    shared: &EventStoreState,
     number: u64,
     subscription: &PersistentSubscription,
 ) -> Result<SubscriptionInfo, MissingLeaf> {
@@ -95,14 +131,18 @@ pub(super) fn info(
     let waiting = subscriptions::waiting(tables, number, usize::MAX);
     let checkpoint = subscriptions::checkpoint(tables, number, subscription);
     let (end, parked) = (source_end(tables, subscription)?, parked_count(tables, subscription)?);
-    let rate = rates.rate(number, subscription.settled, Instant::now());
+    let rate = shared.rates.rate(number, subscription.settled, Instant::now());
+    // Most of `$all` may be filtered out, so its positions do not tell how many events are waiting.
+    let undelivered =
+        if subscription.name.source == ALL { 0 } else { clamped(end.saturating_sub(subscription.next[0])) };
     Ok(SubscriptionInfo {
         event_source: subscription.name.source.clone(),
         group_name: subscription.name.name.clone(),
-        status: "Live".to_owned(),
+        status: if undelivered > settings.history_buffer_size { "Behind" } else { "Live" }.to_owned(),
+        read_buffer_count: undelivered.min(settings.history_buffer_size),
         connections: consumers
             .iter()
-            .map(|(consumer_number, consumer)| connection(rates, *consumer_number, consumer))
+            .map(|(consumer_number, consumer)| connection(shared, *consumer_number, consumer))
             .collect(),
         total_items: i64::try_from(subscription.settled).unwrap_or(i64::MAX),
         average_per_second: rate.per_second,
@@ -117,10 +157,7 @@ pub(super) fn info(
             format_position(subscription, i128::from(end) - 1)
         },
         resolve_link_tos: settings.resolve_links,
-        start_from: match subscription.start {
-            SubscriptionStart::At(position) => format_position(subscription, position.into()),
-            SubscriptionStart::End => format_position(subscription, -1),
-        },
+        start_from: start_position(subscription),
         message_timeout_milliseconds: clamped(timeout_ms(&settings)),
         extra_statistics: settings.extra_statistics,
         max_retry_count: settings.max_retry_count,
@@ -140,9 +177,84 @@ pub(super) fn info(
     })
 }
 
-/// Renders the status as JSON for the HTTP API.
-pub(super) fn to_json(info: &SubscriptionInfo) -> Value {
+/// Returns the current event of `$persistentsubscription-STREAM::NAME-checkpoint`, given what follows the first
+/// dash.
+pub(crate) fn checkpoint_event(tables: &Tables, rest: &str) -> Option<ComputedContent> {
+    let id = rest.strip_suffix("-checkpoint")?;
+    let (number, subscription) = id.match_indices("::").find_map(|(at, separator)| {
+        let name =
+            SubscriptionName { source: id[..at].to_owned(), name: id[at + separator.len()..].to_owned() };
+        subscriptions::find(tables, &name)
+    })?;
+    let last_settled = subscriptions::checkpoint(tables, number, &subscription).checked_sub(1)?;
+    let data = json!(format_position(&subscription, last_settled.into())).to_string();
+    Some(ComputedContent { revision: last_settled, kind: "$SubscriptionCheckpoint", data, metadata: None })
+}
+
+/// Returns the settings of all subscriptions, as the stream `$persistentSubscriptionConfig` lists them.
+pub(crate) fn config_entries(shared: &EventStoreState) -> Value {
+    let all = subscriptions::list_subscriptions(&shared.handle.store().read());
+    let entry = |(_, subscription): (u64, PersistentSubscription)| {
+        let options = options(&subscription);
+        let (filter, settings) = (describe_filter(&options), options.settings.unwrap_or_default());
+        json!({
+            "stream": subscription.name.source, "group": subscription.name.name, "filter": filter,
+            "startPosition": start_position(&subscription),
+            "resolveLinkTos": settings.resolve_links, "extraStatistics": settings.extra_statistics,
+            "messageTimeout": timeout_ms(&settings), "maxRetryCount": settings.max_retry_count,
+            "liveBufferSize": settings.live_buffer_size, "historyBufferSize": settings.history_buffer_size,
+            "readBatchSize": settings.read_batch_size, "checkPointAfter": checkpoint_after_ms(&settings),
+            "minCheckPointCount": settings.min_checkpoint_count,
+            "maxCheckPointCount": settings.max_checkpoint_count,
+            "maxSubscriberCount": settings.max_subscriber_count,
+            "namedConsumerStrategy": strategy(&settings).name(),
+        })
+    };
+    all.into_iter().map(entry).collect()
+}
+
+/// Renders a list for the HTTP API: an array, or one page if the query string has a `count`.
+pub(super) fn list_json(base: &str, all: &[SubscriptionInfo], query: &str) -> Result<Value, EventStoreError> {
+    let number = |name| {
+        let number = query_parameter(query, name).map(str::parse::<usize>).transpose();
+        number.map_err(|_| EventStoreError::invalid(format!("{name} must be a non-negative integer")))
+    };
+    let rendered =
+        |offset, count| all.iter().skip(offset).take(count).map(|info| to_json(base, info)).collect();
+    let (offset, Some(count)) = (number("offset")?.unwrap_or(0), number("count")?) else {
+        return Ok(rendered(0, all.len()));
+    };
+    let link = |rel, offset| json!({ "href": format!("{base}/subscriptions?offset={offset}&count={count}"), "rel": rel });
+    let mut links = vec![link("self", offset), link("first", 0)];
+    links.extend((offset > 0).then(|| link("previous", offset.saturating_sub(count))));
+    links.extend((offset.saturating_add(count) < all.len()).then(|| link("next", offset + count)));
+    let page: Value = rendered(offset, count);
+    Ok(json!({ "links": links, "offset": offset, "count": count, "total": all.len(), "subscriptions": page }))
+}
+
+/// Renders the status as JSON for the HTTP API. `base` is the node's URL.
+pub(super) fn to_json(base: &str, info: &SubscriptionInfo) -> Value {
+    let url = format!(
+        "{base}/subscriptions/{}/{}",
+        percent_encode(&info.event_source),
+        percent_encode(&info.group_name)
+    );
+    let parked =
+        parked_stream(&SubscriptionName { source: info.event_source.clone(), name: info.group_name.clone() });
+    // Tools subtract these numbers, so "none" must be one less than the first revision. For `$all` they are 0.
+    let revision =
+        |position: &str| if position.is_empty() { -1 } else { position.parse::<i64>().unwrap_or(0) };
     json!({
+        "links": [
+            { "href": format!("{url}/info"), "rel": "detail" },
+            { "href": format!("{url}/replayParked"), "rel": "replayParked" },
+        ],
+        "parkedMessageUri": format!("{base}/streams/{}", percent_encode(&parked)),
+        "getMessagesUri": format!("{url}/1"),
+        "lastProcessedEventNumber": revision(&info.last_checkpointed_event_position),
+        "lastKnownEventNumber": revision(&info.last_known_event_position),
+        "readBufferCount": info.read_buffer_count,
+        "liveBufferCount": info.live_buffer_count,
         "eventStreamId": info.event_source,
         "groupName": info.group_name,
         "status": info.status,
@@ -158,7 +270,9 @@ pub(super) fn to_json(info: &SubscriptionInfo) -> Value {
         "connectionCount": info.connections.len(),
         "config": {
             "resolveLinktos": info.resolve_link_tos,
-            "startFrom": info.start_from,
+            "startFrom": revision(&info.start_from),
+            "startPosition": info.start_from,
+            "preferRoundRobin": info.named_consumer_strategy == "RoundRobin",
             "messageTimeoutMilliseconds": info.message_timeout_milliseconds,
             "extraStatistics": info.extra_statistics,
             "maxRetryCount": info.max_retry_count,
@@ -180,6 +294,9 @@ pub(super) fn to_json(info: &SubscriptionInfo) -> Value {
             "availableSlots": connection.available_slots,
             "inFlightMessages": connection.in_flight_messages,
             "connectionName": connection.connection_name,
+            "extraStatistics": connection.observed_measurements.iter()
+                .map(|measurement| json!({ "key": measurement.key, "value": measurement.value }))
+                .collect::<Value>(),
         })).collect::<Vec<_>>(),
     })
 }

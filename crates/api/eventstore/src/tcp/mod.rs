@@ -10,9 +10,11 @@
 mod packages;
 mod reading;
 mod subscriptions;
+mod traffic;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::FuturesUnordered;
@@ -25,7 +27,9 @@ use quorate_eventstore_wire::eventstore::tcp::{
 };
 use quorate_models::streams::ExpectedState;
 use quorate_net::grpc::{Code, Status};
-use quorate_net::listener::{BodyReservation, Connection, Protocol, ServingConnection, ShutdownSignal};
+use quorate_net::listener::{
+    BodyReservation, Connection, ConnectionOrigin, Protocol, ServingConnection, ShutdownSignal,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, mpsc};
 
@@ -36,6 +40,8 @@ use super::record::{ProposedEvent, id_to_wire};
 use super::{CallContext, EventStoreState};
 use packages::{CorrelationId, Package, decode_packages, package, swap_event_id_byte_order};
 use subscriptions::TcpSubscription;
+use traffic::ConnectionTraffic;
+pub(super) use traffic::TcpConnections;
 
 /// The maximum number of requests in progress per connection, including subscriptions.
 const IN_FLIGHT_REQUESTS_MAX: usize = 1000;
@@ -110,17 +116,22 @@ mod command {
 pub(super) struct TcpProtocol(pub Arc<EventStoreState>);
 
 impl Protocol for TcpProtocol {
-    fn serve(&self, connection: Box<dyn Connection>, stopping: ShutdownSignal) -> ServingConnection {
+    fn serve(
+        &self,
+        connection: Box<dyn Connection>,
+        origin: ConnectionOrigin,
+        stopping: ShutdownSignal,
+    ) -> ServingConnection {
         let shared = Arc::clone(&self.0);
         Box::pin(async move {
             let (outgoing, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
             let session = TcpSession {
+                traffic: shared.tcp_connections.insert(origin),
                 shared,
                 stopping,
                 outgoing,
                 subscriptions: Mutex::default(),
                 transactions: Mutex::default(),
-                name: OnceLock::new(),
                 overloaded: Notify::new(),
             };
             if let Err(error) = session.run(connection, responses).await {
@@ -150,11 +161,16 @@ struct TcpSession {
     /// The subscriptions, by the correlation ID of the package that started them.
     subscriptions: Mutex<HashMap<CorrelationId, TcpSubscription>>,
     transactions: Mutex<HashMap<i64, TcpTransaction>>,
-    /// The connection name that the client sent.
-    name: OnceLock<String>,
+    traffic: Arc<ConnectionTraffic>,
     /// Notified to close the connection if a subscription cannot continue for lack of memory. Clients
     /// subscribe again after they reconnect, whereas every reason for dropping a subscription is final.
     overloaded: Notify,
+}
+
+impl Drop for TcpSession {
+    fn drop(&mut self) {
+        self.shared.tcp_connections.remove(&self.traffic);
+    }
 }
 
 /// Parses an expected version.
@@ -192,7 +208,9 @@ impl TcpSession {
         let (mut reader, mut writer) = tokio::io::split(connection);
         let writing = async {
             while let Some(response) = responses.recv().await {
+                self.traffic.sending.store(response.len() as u64, Relaxed);
                 writer.write_all(&response).await?;
+                self.traffic.sent.fetch_add(self.traffic.sending.swap(0, Relaxed), Relaxed);
             }
             Ok(())
         };
@@ -213,11 +231,14 @@ impl TcpSession {
                     jobs.push(self.handle_package(package).map(move |()| bytes));
                 }
                 let is_reading = jobs.len() < IN_FLIGHT_REQUESTS_MAX && in_flight_bytes < bytes_max;
+                self.traffic.unanswered.store((in_flight_bytes + buffer.len()) as u64, Relaxed);
                 tokio::select! {
                     read = reader.read_buf(&mut buffer), if is_reading => {
-                        if read? == 0 {
+                        let bytes = read?;
+                        if bytes == 0 {
                             return Ok(());
                         }
+                        self.traffic.received.fetch_add(bytes as u64, Relaxed);
                         unanswered_since = None;
                         reservation.grow_to(in_flight_bytes + buffer.len()).await?;
                     }
@@ -266,7 +287,7 @@ impl TcpSession {
             command::IDENTIFY => {
                 let name = read::<quorate_eventstore_wire::eventstore::tcp::IdentifyClient>(body)
                     .unwrap_or_default();
-                self.name.get_or_init(|| {
+                self.traffic.name.get_or_init(|| {
                     name.connection_name()
                         .chars()
                         .filter(|char| !char.is_control())
@@ -354,12 +375,7 @@ impl TcpSession {
         }
     }
 
-    fn add_events(
-        &self,
-        batch: &mut AppendBatch,
-        stream: &str,
-        events: Vec<tcp::NewEvent>,
-    ) -> Result<(), EventStoreError> {
+    fn add_events(&self, batch: &mut AppendBatch, events: Vec<tcp::NewEvent>) -> Result<(), EventStoreError> {
         for event in events {
             let id = swap_event_id_byte_order(&event.event_id)
                 .ok_or_else(|| EventStoreError::invalid("an event ID is not a valid UUID"))?;
@@ -367,7 +383,7 @@ impl TcpSession {
             let is_json = event.data_content_type == 1;
             let proposed =
                 ProposedEvent::new(id_to_wire(&id, true), &event.event_type, is_json, custom, event.data);
-            batch.add(&self.shared, stream, proposed)?;
+            batch.add(&self.shared, proposed)?;
         }
         Ok(())
     }
@@ -427,7 +443,7 @@ impl TcpSession {
         let stream = request.event_stream_id;
         check_name(&stream)?;
         let mut batch = AppendBatch::default();
-        self.add_events(&mut batch, &stream, request.events)?;
+        self.add_events(&mut batch, request.events)?;
         batch.reserve_memory(&self.shared).await?;
         let completed = self.append(call, &stream, expected(request.expected_version)?, batch).await?;
         self.send(command::WRITE_EVENTS + 1, id, &completed).await;
@@ -535,8 +551,8 @@ impl TcpSession {
                         return Err(EventStoreError::append_too_large(self.shared.config.append_bytes_max));
                     }
                     let transaction = transactions.get_mut(&transaction_id).ok_or_else(not_found)?;
-                    let TcpTransaction { stream, batch, reservations, .. } = transaction;
-                    self.add_events(batch, stream, request.events)?;
+                    let TcpTransaction { batch, reservations, .. } = transaction;
+                    self.add_events(batch, request.events)?;
                     reservations.push(reservation);
                 }
                 let completed = TransactionWriteCompleted { transaction_id, result, message: None };

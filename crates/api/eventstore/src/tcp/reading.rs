@@ -19,6 +19,8 @@ use super::packages::{CorrelationId, package, swap_event_id_byte_order};
 use super::{TcpSession, command, read};
 use crate::CallContext;
 use crate::access::{Requirement, StreamPermission};
+use crate::computed_streams::ComputedEvent;
+use crate::consistency::ReadConsistency;
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
 use crate::loading::LoadedEvent;
@@ -120,7 +122,6 @@ impl TcpSession {
         id: &CorrelationId,
         body: Bytes,
     ) -> Result<(), EventStoreError> {
-        call.read_index().await?;
         // Only the encoded response is held while it waits for the connection.
         let response = match command {
             command::READ_EVENT => package(command + 1, id, &self.read_event(call, read(body)?).await?),
@@ -137,7 +138,7 @@ impl TcpSession {
             }
             _ => {
                 let backwards = command == command::READ_ALL_BACKWARD;
-                let done = self.read_all(call, read(body)?, backwards, (&EventFilter::none(), 0)).await?;
+                let done = self.read_all(call, read(body)?, backwards, (None, 0)).await?;
                 package(command + 1, id, &done)
             }
         };
@@ -155,7 +156,15 @@ impl TcpSession {
         resolve_links: bool,
     ) -> Result<Option<StreamSlice>, EventStoreError> {
         call.authorize(&[Requirement::Stream(StreamPermission::Read, name.to_owned())]).await?;
-        let Some(row) = call.readable_stream(name).await? else { return Ok(None) };
+        let Some(row) = call.readable_stream(name).await? else {
+            let computed = call.computed_event(name, event_format(resolve_links)).await?;
+            return Ok(computed.map(|ComputedEvent { revision, event }| {
+                let last = revision.cast_signed();
+                let is_covered = from < 0 || if backwards { from >= last } else { from <= last };
+                let events = is_covered.then(|| to_indexed_event(event.event, None)).into_iter().collect();
+                StreamSlice { events, next: if backwards { -1 } else { last + 1 }, last, is_end: true }
+            }));
+        };
         let (visible, last) = (row.visible(), row.count - 1);
         let from = u64::try_from(from).unwrap_or(last);
         let (from, available) = match backwards {
@@ -200,6 +209,7 @@ impl TcpSession {
         call: &CallContext,
         request: tcp::ReadEvent,
     ) -> Result<ReadEventCompleted, EventStoreError> {
+        call.prepare_read(ReadConsistency::requiring_leader(request.require_leader)).await?;
         let (name, number) = (request.event_stream_id, request.event_number);
         let done = |result, event: Option<ResolvedIndexedEvent>, error| ReadEventCompleted {
             result: result as i32,
@@ -238,6 +248,7 @@ impl TcpSession {
         request: tcp::ReadStreamEvents,
         backwards: bool,
     ) -> Result<ReadStreamEventsCompleted, EventStoreError> {
+        call.prepare_read(ReadConsistency::requiring_leader(request.require_leader)).await?;
         let count = u64::try_from(request.max_count).unwrap_or(1);
         let range = SliceRange { from: request.from_event_number, count, backwards };
         let slice = self.read_slice(call, &request.event_stream_id, range, request.resolve_link_tos).await;
@@ -297,12 +308,7 @@ impl TcpSession {
         };
         let window = request.max_search_window();
         let options = filter_options(request.filter, 1)?;
-        let filter = if call.is_denied_everything() {
-            EventFilter::none()
-        } else {
-            EventFilter::from_options(options)?
-        };
-        let done = self.read_all(call, plain, backwards, (&filter, window)).await?;
+        let done = self.read_all(call, plain, backwards, (Some(options), window)).await?;
         let next = done.next_commit_position;
         let is_denied = done.error.is_some();
         Ok(tcp::FilteredReadAllEventsCompleted {
@@ -324,8 +330,9 @@ impl TcpSession {
         call: &CallContext,
         request: tcp::ReadAllEvents,
         backwards: bool,
-        (filter, window): (&EventFilter, i32),
+        (filter, window): (Option<FilterOptions>, i32),
     ) -> Result<ReadAllEventsCompleted, EventStoreError> {
+        call.prepare_read(ReadConsistency::requiring_leader(request.require_leader)).await?;
         let (requested, count) = (request.commit_position, request.max_count);
         let done =
             |events: Vec<ResolvedEvent>, next: i64, result: ReadAllResult, error| ReadAllEventsCompleted {
@@ -346,6 +353,7 @@ impl TcpSession {
             let message = Some(failure.status.message.into_owned());
             return Ok(done(Vec::new(), requested, ReadAllResult::AccessDenied, message));
         }
+        let filter = filter.map_or_else(|| Ok(EventFilter::none()), EventFilter::from_options)?;
         // A negative position means the end.
         let end = if backwards { u64::MAX } else { last_position(&call.handle.store().read()) + 1 };
         let from = u64::try_from(requested).unwrap_or(end);

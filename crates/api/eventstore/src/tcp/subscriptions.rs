@@ -25,8 +25,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::packages::{CorrelationId, package, swap_event_id_byte_order};
 use super::reading::{filter_options, to_indexed_event, to_resolved_event};
 use super::{TcpSession, command, is_too_busy, read};
+use crate::consistency::ReadConsistency;
 use crate::error::EventStoreError;
 use crate::filter::EventFilter;
+use crate::reading::ALL;
 use crate::record::id_to_wire;
 use crate::subscriptions::settings;
 use crate::{CallContext, EventStoreState, RequestMessages};
@@ -53,7 +55,10 @@ fn identifier(name: &str) -> StreamIdentifier {
 }
 
 /// Translates a subscription request to its gRPC form.
-fn to_grpc_subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, EventStoreError> {
+fn to_grpc_subscription(
+    request: tcp::SubscribeToStream,
+    validates_filter: bool,
+) -> Result<ReadReq, EventStoreError> {
     use read_req::options::{
         AllOptions, CountOption, FilterOption, StreamOption, StreamOptions, SubscriptionOptions, UuidOption,
         all_options, stream_options, uuid_option,
@@ -72,7 +77,7 @@ fn to_grpc_subscription(request: tcp::SubscribeToStream) -> Result<ReadReq, Even
     let filter =
         request.filter.map(|filter| filter_options(filter, window.unwrap_or(u32::MAX))).transpose()?;
     // Validate the filter now, while the error can still be reported to the client.
-    filter.clone().map(EventFilter::from_options).transpose()?;
+    filter.clone().filter(|_| validates_filter).map(EventFilter::from_options).transpose()?;
     let options = read_req::Options {
         resolve_links: request.resolve_link_tos,
         stream_option: Some(stream_option),
@@ -182,12 +187,13 @@ impl TcpSession {
         id: &CorrelationId,
         body: Bytes,
     ) -> Result<(), EventStoreError> {
-        let mut request: tcp::SubscribeToStream = read(body)?;
-        request.filter.take_if(|_| call.is_denied_everything());
+        let request: tcp::SubscribeToStream = read(body)?;
+        // The read compiles the filter after it has checked the permission, and reports a denial.
+        let validates_filter = request.filter.is_some() && call.may_read(ALL).await?;
         let (name, wants_checkpoints) = (request.event_stream_id.clone(), request.checkpoint_interval() > 0);
         let (messages, cancelled) =
-            self.register_subscription(id, grpc::framed(&to_grpc_subscription(request)?));
-        let response = call.read(messages, self.stopping.clone()).await;
+            self.register_subscription(id, grpc::framed(&to_grpc_subscription(request, validates_filter)?));
+        let response = call.read(messages, ReadConsistency::LocalWithoutQuorum, self.stopping.clone()).await;
         // Read the stream after the subscription has started, so that it covers all later events.
         let last_event_number = match self.shared.stream_row(&name).await {
             Ok(row) => row.map_or(-1, |row| row.count.cast_signed() - 1),
@@ -238,8 +244,9 @@ impl TcpSession {
         };
         let first = groups::ReadReq { content: Some(group_req::Content::Options(options)) };
         let (messages, cancelled) = self.register_subscription(id, grpc::framed(&first));
-        let response =
-            call.consume(messages, self.name.get().map_or("", String::as_str), self.stopping.clone()).await;
+        let response = call
+            .consume(messages, self.traffic.name.get().map_or("", String::as_str), self.stopping.clone())
+            .await;
         let reason = match response.headers().get("exception").and_then(|name| name.to_str().ok()) {
             Some("access-denied") => SubscriptionDropReason::AccessDenied,
             Some("persistent-subscription-does-not-exist") => SubscriptionDropReason::NotFound,

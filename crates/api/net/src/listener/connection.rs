@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::api_set::ThreadApis;
 use super::detect::{self, DetectedProtocol, PrefixedStream};
-use super::protocol::ProtocolSlot;
+use super::protocol::{ConnectionOrigin, ProtocolSlot};
 use super::request_body::RequestBody;
 use super::unsent::UnsentAccount;
 use super::{
@@ -96,10 +96,12 @@ impl ConnectionHandler {
         let stopping = ShutdownSignal::new(self.stopping.clone());
         let client = self.client(peer, None);
         let serving = match self.port.as_ref().and_then(|port| port.tls.clone()) {
-            None => protocol.serve(Box::new(stream), stopping),
+            None => {
+                protocol.serve(Box::new(stream), ConnectionOrigin { remote: peer, has_tls: false }, stopping)
+            }
             Some(tls) => {
                 let Some(stream) = self.tls_handshake(&tls, stream, peer).await else { return };
-                protocol.serve(Box::new(stream), stopping)
+                protocol.serve(Box::new(stream), ConnectionOrigin { remote: peer, has_tls: true }, stopping)
             }
         };
         tokio::select! {

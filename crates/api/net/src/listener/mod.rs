@@ -57,7 +57,9 @@ pub use handoff::HandoffServer;
 #[doc(hidden)]
 pub use http2::fuzzing;
 pub use port::{ListenPort, RequestFilter};
-pub use protocol::{Connection, ConnectionFuture as ServingConnection, Protocol, ProtocolSlot};
+pub use protocol::{
+    Connection, ConnectionFuture as ServingConnection, ConnectionOrigin, Protocol, ProtocolSlot,
+};
 pub use request_body::read_full_body;
 pub use request_body::{
     BODIES_BYTES_MAX, BodyBudget, BodyError, BodyReservation, RequestAborted, RequestBody,

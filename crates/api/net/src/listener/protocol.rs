@@ -5,6 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use quorate_member::RemoteAddress;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ShutdownSignal;
@@ -14,12 +15,24 @@ pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
 
+/// Where a connection comes from, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionOrigin {
+    pub remote: RemoteAddress,
+    pub has_tls: bool,
+}
+
 /// The future that serves a connection until it closes.
 pub type ConnectionFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A non-HTTP protocol. It serves connections on a network thread, so it must not block.
 pub trait Protocol: Send + Sync + 'static {
-    fn serve(&self, connection: Box<dyn Connection>, stopping: ShutdownSignal) -> ConnectionFuture;
+    fn serve(
+        &self,
+        connection: Box<dyn Connection>,
+        origin: ConnectionOrigin,
+        stopping: ShutdownSignal,
+    ) -> ConnectionFuture;
 }
 
 /// The non-HTTP protocol of a port. It is empty until a protocol is set. Clones share their state.

@@ -168,6 +168,9 @@ impl Migration {
         };
         let (mut number, mut bookmark) = (progress.number, progress.bookmark.unwrap_or_default());
         let mut last_position = progress.last_position;
+        if number == 0 {
+            super::system_projections::copy_settings(source, target).await?;
+        }
         let end = AllStreamReader::read(source, AllOption::End(Empty {})).await?.next().await?;
         let end = end.map_or(1, |last| last.commit_position.max(1));
         let (mut reader, mut next) = self.resume_after(source, &bookmark).await?;

@@ -3,6 +3,7 @@
 
 mod migrate;
 mod subscriptions;
+mod system_projections;
 mod virtual_streams;
 
 pub use migrate::EventStoreMigrateArgs;

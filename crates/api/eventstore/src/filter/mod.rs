@@ -1,30 +1,27 @@
 //! Server-side filters for reads and subscriptions of `$all`.
 
+mod pattern;
+
 use percent_encoding::percent_decode_str;
 use quorate_eventstore_wire::eventstore::streams::read_req::options::FilterOptions;
 use quorate_eventstore_wire::eventstore::streams::read_req::options::filter_options::{
     Expression, Filter as By, Window,
 };
-use regex::{Regex, RegexBuilder};
 
+use self::pattern::Pattern;
 use super::error::EventStoreError;
 use super::http::query_parameter;
+use super::virtual_streams::indexes::{self, SecondaryIndex};
 
 /// The default number of events examined between two checkpoints.
 const WINDOW_DEFAULT: u32 = 32;
-/// The maximum memory for one compiled regular expression.
-const REGEX_BYTES_MAX: usize = 1 << 20;
-/// The maximum length of a regular expression. Parsing can take thousands of times as much memory before the
-/// compiled size limit applies.
-const REGEX_TEXT_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Debug)]
 enum TextMatcher {
     Any,
     Prefixes(Vec<String>),
-    Matches(Regex),
-    /// Matches everything that does not start with the expression, which .NET writes as `^(?!...)`.
-    Excludes(Regex),
+    Matches(Pattern),
+    Index(SecondaryIndex),
 }
 
 /// A filter on either the event type or the stream name.
@@ -37,11 +34,12 @@ pub(super) struct EventFilter {
 }
 
 impl EventFilter {
-    /// Returns a filter that matches every event.
+    /// Returns the filter of a request that has none.
     pub fn none() -> Self {
         Self { by_type: false, text: TextMatcher::Any, checkpoint_every: u64::MAX }
     }
 
+    /// Compiles a filter. That can take milliseconds, so the caller must have been authorized.
     pub fn from_options(options: FilterOptions) -> Result<Self, EventStoreError> {
         let (by_type, expression) = match options.filter {
             Some(By::StreamIdentifier(expression)) => (false, expression),
@@ -59,12 +57,12 @@ impl EventFilter {
             Some(Window::Max(max)) => max,
             Some(Window::Count(_)) | None => WINDOW_DEFAULT,
         };
-        let multiplier = options.checkpoint_interval_multiplier;
-        Ok(Self {
-            by_type,
-            text: TextMatcher::from_expression(expression)?,
-            checkpoint_every: u64::from(window) * u64::from(multiplier),
-        })
+        let text = TextMatcher::from_expression(expression, by_type)?;
+        let checkpoint_every = match text {
+            TextMatcher::Index(_) => u64::MAX,
+            _ => u64::from(window) * u64::from(options.checkpoint_interval_multiplier),
+        };
+        Ok(Self { by_type, text, checkpoint_every })
     }
 
     /// Parses the filter in the query string of `/streams/$all/filtered`.
@@ -87,66 +85,46 @@ impl EventFilter {
                 ));
             }
         };
-        Ok(Self { by_type, text: TextMatcher::from_expression(expression)?, ..Self::none() })
+        Ok(Self { by_type, text: TextMatcher::from_expression(expression, by_type)?, ..Self::none() })
+    }
+
+    /// Returns the secondary index that the filter selects, if any.
+    pub fn index(&self) -> Option<&SecondaryIndex> {
+        if let TextMatcher::Index(index) = &self.text { Some(index) } else { None }
     }
 
     pub fn matches(&self, stream: &[u8], kind: &str) -> bool {
         let stream = std::str::from_utf8(stream).unwrap_or_default();
+        // A persistent subscription to `$all` would otherwise receive the events that it has parked.
+        if stream.starts_with("$persistentsubscription-$all::") && stream.ends_with("-parked") {
+            return false;
+        }
         let text = if self.by_type { kind } else { stream };
         match &self.text {
             TextMatcher::Any => true,
             TextMatcher::Prefixes(prefixes) => prefixes.iter().any(|prefix| text.starts_with(prefix)),
-            TextMatcher::Matches(regex) => regex.is_match(text),
-            TextMatcher::Excludes(regex) => !regex.is_match(text),
+            TextMatcher::Matches(pattern) => pattern.is_match(text),
+            TextMatcher::Index(index) => index.contains(stream, kind),
         }
     }
 }
 
 impl TextMatcher {
-    fn from_expression(expression: Expression) -> Result<Self, EventStoreError> {
-        if !expression.prefix.is_empty() {
-            return Ok(Self::Prefixes(expression.prefix));
-        }
-        if expression.regex.len() > REGEX_TEXT_BYTES_MAX {
-            let message = format!(
-                "the filter's regular expression exceeds {REGEX_TEXT_BYTES_MAX} bytes; a list of \
-                 prefixes may be longer"
-            );
-            return Err(EventStoreError::invalid(message));
-        }
-        let compiled = |text: &str| {
-            let regex = RegexBuilder::new(text).size_limit(REGEX_BYTES_MAX).build();
-            regex.map_err(|error| {
-                EventStoreError::invalid(format!("invalid filter expression {:?}: {error}", expression.regex))
-            })
-        };
-        match excluded(&expression.regex) {
-            Some(excluded) => Ok(Self::Excludes(compiled(&format!("^(?:{excluded})"))?)),
-            None => Ok(Self::Matches(compiled(&expression.regex)?)),
+    fn from_expression(expression: Expression, by_type: bool) -> Result<Self, EventStoreError> {
+        let has_index =
+            !by_type && expression.prefix.iter().any(|prefix| prefix.starts_with(indexes::PREFIX));
+        match &expression.prefix[..] {
+            [] => Pattern::new(&expression.regex).map(Self::Matches).map_err(|error| {
+                EventStoreError::invalid(format!("the filter's regular expression is invalid: {error}"))
+            }),
+            [name] if has_index => SecondaryIndex::from_name(name).map(Self::Index),
+            _ if has_index => Err(EventStoreError::invalid(
+                "Index reads only work with one index name and cannot be combined with stream prefixes or \
+                 other indexes",
+            )),
+            _ => Ok(Self::Prefixes(expression.prefix)),
         }
     }
-}
-
-/// Returns the excluded pattern if the expression consists of a single negative lookahead.
-fn excluded(regex: &str) -> Option<&str> {
-    let inner = regex.strip_prefix("^(?!")?;
-    let inner =
-        inner.strip_suffix(".*$").or_else(|| inner.strip_suffix(".*")).unwrap_or(inner).strip_suffix(')')?;
-    // The final parenthesis must close the one that opened the lookahead.
-    let (mut depth, mut escaped) = (0_i32, false);
-    for char in inner.chars() {
-        match char {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            '(' => depth += 1,
-            ')' => depth -= 1,
-            _ => {}
-        }
-        if depth < 0 {
-            return None;
-        }
-    }
-    (depth == 0).then_some(inner)
 }
 
 #[cfg(test)]
@@ -181,7 +159,7 @@ mod tests {
     fn plain_expressions_work_and_invalid_ones_are_rejected() {
         let plain = filter(r"^[^\$].*").expect("the filter is valid");
         assert!(plain.matches(b"", "a") && !plain.matches(b"", "$a"));
-        for bad in ["(", "a(?!b)", r"(\w{1000}){1000}", &"()".repeat(REGEX_TEXT_BYTES_MAX)] {
+        for bad in ["(", "a(?!b)", r"(\w{1000}){1000}", &"()".repeat(pattern::TEXT_BYTES_MAX)] {
             assert!(filter(bad).is_err(), "{bad}");
         }
     }
