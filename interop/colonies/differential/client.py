@@ -89,6 +89,7 @@ class Server:
                 extra = {126: 2, 127: 8}.get(header[1], 0)
                 text = stream.read(int.from_bytes(stream.read(extra), "big") if extra else header[1])
                 frames.append(decode(200, text) if header[0] == 0x81 else Response(header[0], "frame", None))
-                if frames[-1].kind in ("error", "frame"):
+                # A subscription to a channel ends with an empty list, and its connection stays open.
+                if frames[-1].kind in ("error", "frame") or not frames[-1].body:
                     break
             return frames

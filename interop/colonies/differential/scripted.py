@@ -21,7 +21,9 @@ def long_lists(colony):
         colony.submit(channels=["c"])
     colony.ask("getcrons", count=1000)
     colony.ask("getgenerators", count=1000)
-    colony.ask("getgenerators", count=11)
+    # Which generators a shorter list has is up to PostgreSQL.
+    if [len(some.body) for some in pair.send("getgenerators", key, {"colonyname": colony.name, "count": 11})] != [11, 11]:
+        raise Mismatch("the number of generators was not limited")
     colony.ask("getprocesses", state=WAITING, count=100)
     colony.ask("getprocesshist", state=WAITING, seconds=86400)
     pair.call("getblueprinthistory", key, blueprintid=blueprint_id, limit=0)
