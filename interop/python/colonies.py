@@ -143,7 +143,8 @@ def features() -> None:
     first.del_cron(cron["cronid"], USER.key)
 
     rare = first.add_cron("rare", "0 0 0 29 2 *", True, workflow(spec("rare", "nobody")), COLONY, USER.key)
-    rare = first._Colonies__rpc({"msgtype": "addcronmsg", "cron": {**rare, "waitforprevprocessgraph": True}}, USER.key)
+    waiting = {**rare, "name": "waiting", "waitforprevprocessgraph": True}
+    rare = first._Colonies__rpc({"msgtype": "addcronmsg", "cron": waiting}, USER.key)
     runs = {server.run_cron(rare["cronid"], USER.key)["prevprocessgraphid"] for server in SERVERS}
     assert len(runs) == 1 and "" not in runs, f"a cron does not wait for its previous run: {runs}"
 
