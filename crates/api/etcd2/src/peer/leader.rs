@@ -33,7 +33,7 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ORPHAN_RETENTION: Duration = Duration::from_secs(10);
 
 /// How long a machine's new addresses must be stable before its entry is rewritten. A machine that moved
-/// announces its peer and client addresses separately, and both must be written with one index.
+/// records its peer and client addresses separately, and both must be written with one index.
 const ADDRESS_SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The pending discrepancies between the tree and the member list, with the time each was first observed.

@@ -12,14 +12,12 @@ use std::sync::Arc;
 
 use http::{Method, Request, Response, StatusCode};
 use quorate_admin::audit::change_membership;
-use quorate_ids::{ClusterId, MemberId};
 use quorate_member::MemberHandle;
 use quorate_net::listener::{
     Api, ApiHandler, Body, BodyBudget, JSON, RequestBody, ResponseFuture, ShutdownSignal, TEXT, not_found,
     reply,
 };
 use quorate_replica::{Member, MembershipRejection, MembershipRequest, RequestError};
-use serde_json::Value;
 
 use self::registry::{MACHINES, STANDBYS};
 use super::audit::API;
@@ -157,7 +155,8 @@ impl PeerApiState {
             return match method {
                 Method::GET => Ok(json(self.machine(name))),
                 Method::DELETE => self.remove(name).await,
-                Method::PUT => self.handle_announcement(name, request.into_body()).await,
+                // This is how an etcd 0.4 machine asks to join.
+                Method::PUT => Err(internal_error(ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST)),
                 _ => Ok(method_not_allowed()),
             };
         }
@@ -229,58 +228,6 @@ impl PeerApiState {
         }
     }
 
-    /// Handles a restarted machine's announcement of its current addresses. The member ID identifies the
-    /// machine.
-    async fn handle_announcement(&self, name: &str, body: RequestBody) -> HandlerResult {
-        let reservation = self.bodies.reservation();
-        let body = form::read_body(body, BODY_BYTES_MAX, &reservation).await?;
-        let error_with = |status, reason: String| Err(internal_error(reason).with_status(status));
-        let Some(announcement) = Announcement::read(&body) else {
-            return Err(internal_error(ETCD_0_4_UNSUPPORTED).with_status(StatusCode::BAD_REQUEST));
-        };
-        let this = self.handle.identity();
-        if announcement.cluster != this.cluster {
-            return error_with(
-                StatusCode::CONFLICT,
-                format!(
-                    "{name} belongs to cluster {}, but this is cluster {}",
-                    announcement.cluster, this.cluster
-                ),
-            );
-        }
-        // Catch up first, or a lagging machine could miss a member that the cluster has.
-        self.handle.read_index().await.map_err(internal_error)?;
-        let members = self.handle.members();
-        let Some(member) = members.iter().find(|member| member.id == announcement.member) else {
-            return error_with(
-                StatusCode::GONE,
-                format!("member {} was removed from this cluster", announcement.member),
-            );
-        };
-        if let Some(other) = members.iter().find(|other| other.name == name && other.id != member.id) {
-            return error_with(
-                StatusCode::CONFLICT,
-                format!("the name {name} is already used by member {}", other.id),
-            );
-        }
-        if member.peer_urls != [announcement.peer_url.clone()] {
-            tracing::info!(name, member = %member.id, url = announcement.peer_url, "a machine has a new peer address");
-            let update =
-                MembershipRequest::Update { id: member.id, peer_urls: vec![announcement.peer_url.clone()] };
-            change_membership(&self.handle, API, None, update).await.map_err(internal_error)?;
-        }
-        // Publish the client URL immediately, so that the machine's entry in the tree is written only once.
-        if member.client_urls != [announcement.client_url.as_str()] {
-            let publish = MembershipRequest::Publish {
-                id: member.id,
-                name: name.to_owned(),
-                client_urls: vec![announcement.client_url],
-            };
-            self.handle.change_membership(publish).await.map_err(internal_error)?;
-        }
-        Ok(text_response(""))
-    }
-
     // ---- settings ----
 
     async fn handle_settings(&self, method: Method, body: RequestBody) -> HandlerResult {
@@ -303,68 +250,7 @@ impl PeerApiState {
     }
 }
 
-/// The identity and addresses that a restarted machine announces.
-struct Announcement {
-    cluster: ClusterId,
-    member: MemberId,
-    peer_url: String,
-    client_url: String,
-}
-
-impl Announcement {
-    fn read(body: &[u8]) -> Option<Self> {
-        let body: Value = serde_json::from_slice(body).ok()?;
-        let id = |name: &str| u64::from_str_radix(body.get(name)?.as_str()?, 16).ok();
-        let peer_url = body.get("peerURL")?.as_str()?.to_owned();
-        let is_url = |url: &String| url.starts_with("http://") || url.starts_with("https://");
-        let client_url = body.get("clientURL")?.as_str()?.to_owned();
-        (is_url(&peer_url) && is_url(&client_url)).then_some(Self {
-            cluster: ClusterId(id("cluster")?),
-            member: MemberId(id("member")?),
-            peer_url,
-            client_url,
-        })
-    }
-}
-
-/// Builds the body that a restarted machine sends with `PUT` to another machine's `/v2/admin/machines/NAME`.
-#[must_use]
-pub fn announcement(cluster: ClusterId, member: MemberId, peer_url: &str, client_url: &str) -> String {
-    format!(
-        "{{\"cluster\":\"{:x}\",\"member\":\"{:x}\",\"peerURL\":{},\"clientURL\":{}}}",
-        cluster.0,
-        member.0,
-        Value::from(peer_url),
-        Value::from(client_url)
-    )
-}
-
 /// Converts a failure of the member or the tree to a v2 error.
 fn internal_error(error: impl ToString) -> Error {
     Error::new(RAFT_INTERNAL, error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn announcement_round_trips_and_etcd_join_body_is_rejected() {
-        let body = announcement(ClusterId(u64::MAX), MemberId(7), "http://a:1", "http://a:2");
-        let read = Announcement::read(body.as_bytes()).expect("the announcement can be parsed");
-        assert_eq!(
-            (read.cluster, read.member, read.peer_url.as_str()),
-            (ClusterId(u64::MAX), MemberId(7), "http://a:1")
-        );
-        assert_eq!(read.client_url, "http://a:2");
-        for other in [
-            &br#"{"minVersion":2,"maxVersion":2,"name":"m","raftURL":"http://a:1","etcdURL":"http://a:2"}"#[..],
-            br#"{"cluster":"1","member":"2","peerURL":"a:1","clientURL":"http://a:2"}"#,
-            br#"{"cluster":"x","member":"2","peerURL":"http://a:1","clientURL":"http://a:2"}"#,
-            br#"{"cluster":"1","member":"2","peerURL":"http://a:1"}"#,
-            b"",
-        ] {
-            assert!(Announcement::read(other).is_none());
-        }
-    }
 }

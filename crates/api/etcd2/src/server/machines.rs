@@ -1,16 +1,13 @@
-//! The background work of an etcd 0.4 machine. It publishes its name and addresses, announces a changed peer
-//! address after a restart, stores the addresses of its peers, renews its discovery registration, and
-//! performs the leader's duties while it leads.
+//! The background work of an etcd 0.4 machine. It publishes its name and client address, stores the addresses
+//! of its peers, renews its discovery registration, and performs the leader's duties while it leads.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_http::HttpRequest;
 use quorate_member::MemberHandle;
 use quorate_replica::{Member, MembershipRequest};
 use quorate_server::background::BackgroundThread;
 use quorate_server::marker::{ETCD2_PROTOCOL, ProtocolMarker};
-use quorate_tls::TlsConnector;
 use tokio::sync::watch;
 
 use super::config::ValidatedMachineConfig;
@@ -26,9 +23,6 @@ const PUBLISH_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The inputs to a machine's background work.
 pub(crate) struct MachineContext {
     pub validated: ValidatedMachineConfig,
-    /// The peers given at startup or stored by an earlier run.
-    pub peers: Vec<String>,
-    pub tls: Option<Arc<TlsConnector>>,
     pub discovery: Option<DiscoveryClient>,
 }
 
@@ -67,7 +61,7 @@ impl MachineTask {
     async fn run(self, listed: watch::Sender<bool>) {
         let (published, mut is_published) = watch::channel(false);
         let announce = async {
-            tokio::join!(self.announce_peer_url(), self.publish());
+            self.publish().await;
             published.send_replace(true);
             self.wait_until_listed().await;
             listed.send_replace(true);
@@ -115,44 +109,6 @@ impl MachineTask {
         }
     }
 
-    /// Announces this machine's peer URL if the member list has a different one. The other machines still
-    /// dial the old URL, so no Raft traffic arrives here and the announcement is sent over HTTP.
-    async fn announce_peer_url(&self) {
-        let ValidatedMachineConfig { name, client_url, peer_url, .. } = &self.machine.validated;
-        let own_urls = [peer_url.clone()];
-        let is_published = || self.own_member().is_some_and(|member| member.peer_urls == own_urls);
-        if is_published() {
-            return;
-        }
-        tracing::info!(url = peer_url, "this machine's peer address changed; notifying the other machines");
-        let this = self.handle.identity();
-        let body = peer::announcement(this.cluster, this.member, peer_url, client_url);
-        let mut last_error: Option<String> = None;
-        while !is_published() {
-            if self.handle.status().is_leader {
-                let update = MembershipRequest::Update { id: this.member, peer_urls: own_urls.to_vec() };
-                if self.handle.change_membership(update).await.is_ok() {
-                    continue;
-                }
-            }
-            for url in self.other_peer_urls() {
-                let url = format!("{}/v2/admin/machines/{name}", url.trim_end_matches('/'));
-                let response =
-                    HttpRequest::put_json(&url, body.clone()).send(self.machine.tls.as_deref()).await;
-                let message = match &response {
-                    Ok(response) if response.status == 200 => break,
-                    Ok(response) => response.text(),
-                    Err(error) => error.to_string(),
-                };
-                if last_error.as_ref() != Some(&message) {
-                    tracing::warn!("the cluster did not accept this machine's new peer address: {message}");
-                    last_error = Some(message);
-                }
-            }
-            tokio::time::sleep(SLOW_RETRY_INTERVAL).await;
-        }
-    }
-
     /// Returns the peer URLs of all members except this one.
     fn peers_among(&self, members: &[Member]) -> Vec<String> {
         let this = self.handle.identity().member;
@@ -161,15 +117,6 @@ impl MachineTask {
             .filter(|member| member.id != this)
             .flat_map(|member| member.peer_urls.clone())
             .collect()
-    }
-
-    /// Returns all peer URLs at which other machines may be reachable.
-    fn other_peer_urls(&self) -> Vec<String> {
-        let mut urls = [self.machine.peers.clone(), self.peers_among(&self.handle.members())].concat();
-        urls.sort();
-        urls.dedup();
-        urls.retain(|url| *url != self.machine.validated.peer_url);
-        urls
     }
 
     async fn wait_until_listed(&self) {

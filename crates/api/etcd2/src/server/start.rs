@@ -101,7 +101,6 @@ fn start_validated(validated: ValidatedMachineConfig, shared: SharedApis) -> Res
         tls::peer_tls(&validated.server).map_err(|source| tls_error(&validated.peer_url, source))?;
     let stored_peers = claim_data_dir(&validated.data_dir)?;
     check_ports_free(&validated)?;
-    let connector = peer_tls.connector.clone();
     let mut member = validated.server.member_config(peer_tls);
     let is_new = !quorate_member::has_data(&member).map_err(server::StartError::from)?;
     let (mut peers, discovery) = discover(&validated, is_new)?;
@@ -117,11 +116,7 @@ fn start_validated(validated: ValidatedMachineConfig, shared: SharedApis) -> Res
             ..JoinConfig::new(peers.iter().cloned())
         });
     }
-    let ports = MachinePorts::new(
-        MachineContext { validated: validated.clone(), peers, tls: connector, discovery },
-        is_new,
-        shared,
-    );
+    let ports = MachinePorts::new(MachineContext { validated: validated.clone(), discovery }, is_new, shared);
     member.peer_http = Some(ports.peer_http());
     let mut listen = listen_config(&validated.server, client_tls.as_ref(), &ports.clients);
     listen.local = ports.local.clone();

@@ -13,12 +13,13 @@ use quorate_replica::frame::SnapshotId;
 use quorate_replica::joining::{JoinRequest, JoinResponse, LocationReport, MoveRequest};
 use quorate_replica::membership::{Member, MembershipRequest, MoveKind};
 use quorate_replica::opening::ReplicaStages;
-use quorate_replica::peering::{PeerToken, shares_address};
+use quorate_replica::peering::PeerToken;
 use quorate_replica::pipeline::LogInput;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::moves::shares_url;
 use super::requests::send_request;
 use super::{TransportState, learn_addresses};
 use crate::config::Config;
@@ -133,7 +134,7 @@ impl Locator {
                 Some(Ok(SearchOutcome::Stop)) => return false,
                 Some(Ok(SearchOutcome::Blocked(reason))) if Instant::now() >= next_warning_at => {
                     next_warning_at = Instant::now() + WARNING_INTERVAL;
-                    self.warn_blocked(&reason);
+                    self.report_blocked(&reason);
                 }
                 Some(_) => next_round_at = Instant::now() + election_timeout / 4,
                 None => {}
@@ -147,7 +148,7 @@ impl Locator {
     }
 
     fn is_displaced(&self) -> bool {
-        self.own_entry().is_some_and(|own| !shares_address(&own.peer_urls, &self.state.advertised_urls))
+        self.own_entry().is_some_and(|own| !shares_url(&own.peer_urls, &self.state.advertised_urls))
     }
 
     /// With a leader, records an address that the peers accepted without the log. Returns false to be retried.
@@ -247,7 +248,7 @@ impl Locator {
         let (identity, peer_urls) = (self.state.identity, &self.state.advertised_urls);
         let expected_at = |peer: &LocatedProcess| {
             let listed = peer.report.members.get(identity.member).map(|own| own.peer_urls.clone());
-            listed.filter(|listed| !shares_address(listed, peer_urls))
+            listed.filter(|listed| !shares_url(listed, peer_urls))
         };
         peers.retain(|peer| expected_at(peer).is_some());
         if peers.is_empty() {
@@ -285,10 +286,11 @@ impl Locator {
         outcome
     }
 
-    fn warn_blocked(&self, reason: &str) {
+    fn report_blocked(&self, reason: &str) {
         let file =
             self.state.locator.moved_file.as_ref().map_or(MOVED_FILE.into(), |path| path.to_string_lossy());
-        tracing::warn!(
+        // This needs an operator, and balsa logs nothing below errors by default.
+        tracing::error!(
             reason,
             address = self.state.advertised_urls.join(","),
             "this member cannot take part in its cluster at this address yet; a move needs a quorum of the \

@@ -7,7 +7,6 @@ use quorate_replica::joining::{JoinResponse, LocationReport, MoveRequest};
 use quorate_replica::membership::limits::check_attributes;
 use quorate_replica::membership::{MembershipRequest, MoveKind};
 use quorate_replica::peering::handshake::check_incarnation;
-use quorate_replica::peering::shares_address;
 
 use super::requests::call_back;
 use super::{TransportState, dial_all};
@@ -34,6 +33,12 @@ impl TransportState {
     }
 }
 
+/// Returns whether two lists have a URL in common. A member that only switches to TLS needs a move too, because its
+/// peers must dial it differently.
+pub(super) fn shares_url(left: &[String], right: &[String]) -> bool {
+    left.iter().any(|url| right.iter().any(|other| url.trim_end_matches('/') == other.trim_end_matches('/')))
+}
+
 pub(super) async fn serve_move(state: &Arc<TransportState>, request: MoveRequest) -> JoinResponse {
     match accept_move(state, request).await {
         Ok(()) => JoinResponse::Moved,
@@ -51,7 +56,7 @@ async fn accept_move(state: &Arc<TransportState>, request: MoveRequest) -> Resul
     check_attributes("", &peer_urls, &[]).map_err(|rejection| rejection.to_string())?;
     check_incarnation(&locked(&state.members), &locked(&state.provisional_peers), id, identity.incarnation)
         .map_err(|rejection| rejection.to_string())?;
-    if shares_address(&member.peer_urls, &peer_urls) {
+    if shares_url(&member.peer_urls, &peer_urls) {
         return Ok(());
     }
     let key = call_back(state, id, &peer_urls, token).await.map_err(|rejection| rejection.to_string())?;
