@@ -1,13 +1,17 @@
 //! The quorum check, and `/livez`, `/readyz` and `/metrics` for ports whose own API lacks them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use prometheus::TextEncoder;
 use quorate_admin_wire::{AdminError, ErrorCode};
 use quorate_member::MemberHandle;
 use quorate_models::keys;
-use quorate_net::listener::{Body, TEXT, reply};
+use quorate_net::listener::{
+    Api, ApiHandler, Body, RequestBody, ResponseFuture, ShutdownSignal, TEXT, into_head_response,
+    not_allowed, reply,
+};
 use quorate_replica::RequestError;
 
 use crate::alarms::ALARM_CORRUPT;
@@ -51,6 +55,35 @@ fn no_quorum(handle: &MemberHandle) -> AdminError {
     } else {
         "no quorum: no leader is confirmed; an election may be in progress, or members may be frozen".to_owned()
     })
+}
+
+/// The API of a port that serves only `/livez`, `/readyz` and `/metrics`.
+#[derive(Clone)]
+pub struct HealthApi(pub MemberHandle);
+
+impl Api for HealthApi {
+    fn thread_handler(&self, _: &ShutdownSignal) -> Arc<dyn ApiHandler> {
+        Arc::new(self.clone())
+    }
+}
+
+impl ApiHandler for HealthApi {
+    fn handles_path(&self, path: &str) -> bool {
+        matches!(path, "/livez" | "/readyz" | "/metrics")
+    }
+
+    fn call(&self, request: Request<RequestBody>) -> ResponseFuture {
+        let (handle, (head, _)) = (self.0.clone(), request.into_parts());
+        Box::pin(async move {
+            let response = match head.uri.path() {
+                _ if !matches!(head.method, Method::GET | Method::HEAD) => not_allowed("GET, HEAD"),
+                "/livez" => liveness(&handle),
+                "/readyz" => readiness(&handle).await,
+                _ => metrics(&handle).await,
+            };
+            if head.method == Method::HEAD { into_head_response(response) } else { response }
+        })
+    }
 }
 
 fn check_response(result: Result<(), String>) -> Response<Body> {

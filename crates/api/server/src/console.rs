@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use quorate_member::ListenAddress;
 
+use crate::ports::ADMIN_PORT_SETTING;
 use crate::tls::ListenAddresses;
 use crate::url::Url;
 use crate::validation::{ConfigError, ValidatedConfig};
@@ -39,8 +40,11 @@ impl ConsoleAddress {
         let is_reachable = |addresses: &ListenAddresses| {
             addresses.iter().filter_map(|(address, _)| address.addr()).any(covers)
         };
-        let mut client_ports =
-            config.listen_apis.iter().chain([&config.listen_client.addresses, &config.listen_http]);
+        // The console does not expose the admin port, which serves nothing that the others do not.
+        let api_ports = config.config.api_ports.iter().zip(&config.listen_apis);
+        let api_ports =
+            api_ports.filter(|(port, _)| port.setting != ADMIN_PORT_SETTING).map(|(_, addresses)| addresses);
+        let mut client_ports = api_ports.chain([&config.listen_client.addresses, &config.listen_http]);
         match client_ports.find(|addresses| !addresses.is_empty() && !is_reachable(addresses)) {
             Some(addresses) => {
                 Err(ConfigError::ConsoleExposed { console: addr, clients: addresses[0].0.to_string() })

@@ -20,6 +20,10 @@ use crate::validation::{ConfigError, ValidatedConfig};
 /// The interval used when keep-alive pings are disabled by a configured interval of zero.
 const KEEPALIVE_NEVER: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
+/// The number of connections reserved for metrics and health ports when clients have exhausted the connection
+/// limit.
+const METRICS_RESERVED_CONNECTIONS: usize = 64;
+
 /// The name of the setting that identifies the ports of [`ApiPort::admin`].
 pub const ADMIN_PORT_SETTING: &str = "listen-admin-urls";
 
@@ -28,7 +32,7 @@ type ApiFactory = dyn Fn(&MemberHandle, &ValidatedConfig) -> PortServices + Send
 /// What an [`ApiPort`] serves.
 pub struct PortServices {
     pub api: Arc<dyn Api>,
-    /// The protocol for the port of [`ApiPort::protocol_url`].
+    /// The protocol for the ports of [`ApiPort::protocol_urls`].
     pub protocol: Option<Arc<dyn Protocol>>,
 }
 
@@ -40,7 +44,7 @@ pub struct ApiPort {
     /// The port's own TLS settings. `None` uses those of the other client ports.
     pub(crate) tls: Option<tls::TlsSettings>,
     host_names: Vec<String>,
-    pub(crate) protocol_url: Option<String>,
+    pub(crate) protocol_urls: Vec<String>,
     make_api: Arc<ApiFactory>,
 }
 
@@ -70,14 +74,14 @@ impl ApiPort {
         make_api: impl Fn(&MemberHandle, &ValidatedConfig) -> PortServices + Send + Sync + 'static,
     ) -> Self {
         let (urls, make_api) = (urls.into_iter().map(Into::into).collect(), Arc::new(make_api));
-        Self { setting, urls, tls: None, host_names: Vec::new(), protocol_url: None, make_api }
+        Self { setting, urls, tls: None, host_names: Vec::new(), protocol_urls: Vec::new(), make_api }
     }
 
-    /// Adds a port for [`PortServices::protocol`]. It uses TLS if `url` starts with `https://`.
+    /// Adds ports for [`PortServices::protocol`]. Each uses TLS if its URL starts with `https://`.
     #[doc(hidden)]
     #[must_use]
-    pub fn protocol_url(self, url: Option<String>) -> Self {
-        Self { protocol_url: url, ..self }
+    pub fn protocol_urls(self, urls: Vec<String>) -> Self {
+        Self { protocol_urls: urls, ..self }
     }
 
     /// Creates ports that serve only the admin API, health checks and metrics. Their setting name is
@@ -111,6 +115,42 @@ impl fmt::Debug for ApiPort {
     }
 }
 
+/// Returns the ports that serve only metrics and health checks.
+#[must_use]
+pub fn metrics_ports(
+    validated: &ValidatedConfig,
+    tls: Option<&Arc<TlsAcceptor>>,
+    apis: &ApiSet,
+) -> Vec<ListenPort> {
+    let port =
+        |port| ListenPort { reserved_connections: METRICS_RESERVED_CONNECTIONS, is_monitoring: true, ..port };
+    ports(&validated.listen_metrics, tls, apis).into_iter().map(port).collect()
+}
+
+/// Adds the metrics ports to `listen` unless the server's own API serves them, and returns a binder that also
+/// serves them.
+pub(crate) fn add_metrics_ports(
+    validated: &ValidatedConfig,
+    listen: &mut ListenConfig,
+    inner: Box<dyn ApiBinder>,
+) -> Result<Box<dyn ApiBinder>, ConfigError> {
+    if validated.listen_metrics.is_empty() || listen.ports.iter().any(|port| port.is_monitoring) {
+        return Ok(inner);
+    }
+    let acceptor = match listen.ports.iter().find_map(|port| port.tls.clone()) {
+        None if tls::has_tls(&validated.listen_metrics) => {
+            Some(tls::acceptor(validated, &validated.listen_client)?)
+        }
+        shared => shared,
+    };
+    let (apis, index) = (ApiSet::default(), tls::sockets(&validated.listen_client.addresses).len());
+    listen.ports.splice(index..index, metrics_ports(validated, acceptor.as_ref(), &apis));
+    Ok(Box::new(move |member: &RunningMember| {
+        apis.replace(vec![Arc::new(quorate_admin::health::HealthApi(member.handle()))]);
+        inner.bind(member)
+    }))
+}
+
 /// Adds the ports of every [`ApiPort`] to `listen`, in the order that [`BoundAddrs::new`] expects, and returns
 /// a binder that also serves them.
 pub(crate) fn add_api_ports(
@@ -126,7 +166,7 @@ pub(crate) fn add_api_ports(
     let mut groups = Vec::new();
     for (port, addresses) in validated.config.api_ports.iter().zip(&validated.listen_apis) {
         let protocol_addresses =
-            validated.config.extra_client_addresses(port.setting, port.protocol_url.as_slice())?;
+            validated.config.extra_client_addresses(port.setting, &port.protocol_urls)?;
         let acceptor = match port.tls.clone() {
             _ if !tls::has_tls(addresses) && !tls::has_tls(&protocol_addresses) => None,
             Some(settings) => {

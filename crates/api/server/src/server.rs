@@ -24,7 +24,9 @@ use crate::authentication::AuthenticationGate;
 use crate::config::ServerConfig;
 use crate::data_dir::DataDirError;
 use crate::marker::MarkerError;
-use crate::ports::{ADMIN_PORT_SETTING, ApiPort, BoundAddrs, add_api_ports, listen_config};
+use crate::ports::{
+    ADMIN_PORT_SETTING, ApiPort, BoundAddrs, add_api_ports, add_metrics_ports, listen_config,
+};
 pub use crate::supervisor::HandleSource;
 use crate::supervisor::{MemberSupervisor, ServingConfig};
 use crate::tls;
@@ -190,6 +192,7 @@ impl Server {
     /// Starts the member, binds the APIs to it, opens the ports and starts the supervisor.
     pub fn compose(parts: ServerParts) -> Result<Self, StartError> {
         let ServerParts { validated, member, mut listen, api_binder, exporter, shared } = parts;
+        let api_binder = add_metrics_ports(&validated, &mut listen, api_binder)?;
         let api_binder = add_api_ports(&validated, &mut listen, api_binder)?;
         let api_binder = match shared.console {
             Some(add) => add(&validated, &mut listen, api_binder),

@@ -23,7 +23,6 @@ mod security;
 mod server;
 mod workflow;
 
-use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -91,25 +90,16 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Err(status) => return status,
     };
     let verbose = options.verbose || session::variable("COLONIES_VERBOSE").as_deref() == Some("true");
-    // Like the original, a server counts seconds on a terminal, and otherwise logs the time of day.
-    let is_server =
-        matches!(&command, Command::Server(server) if matches!(**server, server::ServerCommand::Start(_)));
-    let settings = logging::Settings {
-        level: if verbose { LevelFilter::DEBUG } else { LevelFilter::INFO },
-        format: if is_server && !std::io::stderr().is_terminal() { Format::Console } else { Format::Elapsed },
-        outputs: vec!["stderr".to_owned()],
-        rotation: None,
+    let level = if verbose { LevelFilter::DEBUG } else { LevelFilter::INFO };
+    let result = match command {
+        Command::Server(server) => match *server {
+            server::ServerCommand::Start(start) => return run_server(*start, &options, level),
+            other => run(Command::Server(Box::new(other)), &options, level),
+        },
+        command => run(command, &options, level),
     };
-    if let Err(error) = logging::install(&settings) {
-        eprintln!("colonies: {error}");
-        return ExitCode::FAILURE;
-    }
-    match run(command, &options) {
+    match result {
         Ok(status) => status,
-        Err(error) if is_server => {
-            error!("{}", print::error_chain(&error));
-            ExitCode::FAILURE
-        }
         Err(error) => {
             console::write_status("error", &print::error_chain(&error), Vec::new());
             ExitCode::FAILURE
@@ -117,16 +107,21 @@ pub fn main(arguments: &[String]) -> ExitCode {
     }
 }
 
-fn run(command: Command, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
-    if let Command::Server(server) = command {
-        return match *server {
-            server::ServerCommand::Start(start) => start.run(options),
-            other => os_process::runtime()?.block_on(other.run(options)).map(|()| ExitCode::SUCCESS),
-        };
-    }
+fn run_server(start: server::StartArgs, options: &GlobalOptions, level: LevelFilter) -> ExitCode {
+    let log = logging::stderr_settings(level, Format::Console);
+    start.run(options, log.clone()).unwrap_or_else(|error| {
+        // This fails if the server got far enough to install its own log.
+        let _ = logging::install(&server::with_terminal_format(log));
+        error!("{}", print::error_chain(&error));
+        ExitCode::FAILURE
+    })
+}
+
+fn run(command: Command, options: &GlobalOptions, level: LevelFilter) -> anyhow::Result<ExitCode> {
+    logging::install(&logging::stderr_settings(level, Format::Elapsed))?;
     let result = os_process::runtime()?.block_on(async {
         match command {
-            Command::Server(_) => unreachable!("server commands are handled above"),
+            Command::Server(server) => server.run(options).await,
             Command::Cluster(cluster) => cluster.run(options).await,
             Command::Colony(colony) => colony.run(options).await,
             Command::User(user) => user.run(options).await,

@@ -1,18 +1,21 @@
 //! `colonies server`: runs or inspects a server.
 
+use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Instant;
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate::colonies as facade;
 use quorate_api_colonies::settings;
 use quorate_colonies_client::session::{
     ClientSession, GlobalOptions, ServerAddressArgs, Signer, bool_variable, variable,
 };
 use quorate_colonies_postgres::{PostgresArgs, history};
 use quorate_colonies_wire::objects::{ServerInfo, Statistics};
-use quorate_command::memory;
+use quorate_command::logging::{self, Format};
 use quorate_command::process::{self, StopSignals};
+use quorate_config::{Config, Mode, translate};
 use serde_json::json;
 use tracing::{error, info, warn};
 
@@ -112,6 +115,9 @@ pub struct StartArgs {
     #[arg(long, env = "COLONIES_CONSOLE", value_name = "[HOST:]PORT", help = quorate_server::settings::CONSOLE_HELP)]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     console: Option<String>,
+    /// Print the equivalent file for 'quorate start' instead of starting.
+    #[arg(long = "print-config")]
+    print_config: bool,
     #[command(flatten)]
     database: PostgresArgs,
 }
@@ -126,19 +132,21 @@ enum HistoryStore {
 }
 
 impl StartArgs {
-    pub fn run(self, options: &GlobalOptions) -> anyhow::Result<ExitCode> {
+    /// Runs the server. `log` is the log that it has unless variables change it.
+    pub fn run(self, options: &GlobalOptions, log: logging::Settings) -> anyhow::Result<ExitCode> {
+        let mut notes = Vec::new();
         let target = if self.store == Some(HistoryStore::Postgres) {
             self.database.check()?;
             let is_timescale = bool_variable("COLONIES_DB_TIMESCALEDB")? == Some(true);
             Some(history::HistoryTarget { database: self.database, is_timescale })
         } else {
             if self.database.is_configured() && variable("COLONIES_DB_HOST").is_none() {
-                info!("the --db... flags are ignored without --store postgres");
+                notes.push("the --db... flags are ignored without --store postgres".to_owned());
             }
             None
         };
         if self.initdb || self.datadir.is_some() || self.dbtype.is_some() {
-            info!("--dbtype, --datadir and --initdb are not needed and have no effect");
+            notes.push("--dbtype, --datadir and --initdb are not needed and have no effect".to_owned());
         }
         let flags = settings::ServerStartFlags {
             port: self.port,
@@ -162,27 +170,43 @@ impl StartArgs {
                 HistoryStore::Postgres => settings::HistoryStore::Postgres,
             }),
         };
-        let mut start =
-            settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
-        start.settings.traces =
-            quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
-        start.notes.iter().for_each(|note| info!("{note}"));
+        let start = settings::read(&flags, &|name| std::env::var(name).ok()).map_err(anyhow::Error::msg)?;
+        let config = translate::colonies(&start.settings, target, log)?;
+        let config = match translate::complete(config, "quorate colonies server start", self.print_config) {
+            Ok(config) => config,
+            Err(status) => return Ok(status),
+        };
+        let log = with_terminal_format(config.log_settings());
+        logging::install(&log)?;
+        notes.iter().chain(&start.notes).for_each(|note| info!("{note}"));
         start.warnings.iter().for_each(|warning| warn!("{warning}"));
-        process::raise_open_file_limit();
-        memory::start_trimming();
-        process::runtime()?.block_on(serve(&start.settings, target))
+        process::serve(async |signals| serve(&config, start.settings.api_port, log.format, signals).await)
     }
 }
 
+/// Like the original, a server counts seconds on a terminal, and otherwise logs the time of day.
+pub fn with_terminal_format(log: logging::Settings) -> logging::Settings {
+    let is_terminal =
+        log.format == Format::Console && log.outputs == ["stderr"] && std::io::stderr().is_terminal();
+    logging::Settings { format: if is_terminal { Format::Elapsed } else { log.format }, ..log }
+}
+
 async fn serve(
-    settings: &facade::Settings,
-    target: Option<history::HistoryTarget>,
+    config: &Config,
+    port: u16,
+    format: Format,
+    signals: &mut StopSignals,
 ) -> anyhow::Result<ExitCode> {
-    let mut signals = StopSignals::install_for_server()?;
-    let server = facade::Server::start(settings)?;
-    info!(Name = settings.name, Port = settings.api_port, "Starting a Colonies server");
-    if !settings.etcd_tls.has_certificate()
-        && server.member().client_addrs().iter().any(|address| !address.ip().is_loopback())
+    let started = Instant::now();
+    // The documentation of Colonies tells its readers to look for this line, including its prefix.
+    let log_leadership = || match format {
+        Format::Console => info!("INFO[{:04}] Colonies server came leader", started.elapsed().as_secs()),
+        Format::Elapsed | Format::Json => info!("Colonies server came leader"),
+    };
+    let server = quorate_config::launch(config, Mode::Colonies, &Arc::default()).await?;
+    info!(Name = config.name, Port = port, "Starting a Colonies server");
+    if config.tls.cert_file.is_none()
+        && server.client_addrs().iter().any(|address| !address.ip().is_loopback())
     {
         warn!(
             "--etcdclientport and --etcdpeerport do not require a Colonies key: anyone who can reach \
@@ -191,7 +215,7 @@ async fn serve(
         );
     }
     tokio::select! {
-        ready = server.ready() => match ready {
+        ready = quorate_config::ready(config, &server) => match ready {
             Ok(()) => {
                 info!("Colonies server is ready");
                 process::notify_ready();
@@ -204,11 +228,8 @@ async fn serve(
         },
         _ = signals.next() => return Ok(signals.stop_with(server.shutdown()).await),
     }
-    if let Some(target) = target {
-        tokio::spawn(history::export_loop(server.history(), target));
-    }
-    if server.member().handle().status().is_leader {
-        info!("Colonies server came leader");
+    if server.handle().status().is_leader {
+        log_leadership();
     }
     loop {
         tokio::select! {
@@ -221,7 +242,7 @@ async fn serve(
                 signals.stop_with(server.shutdown()).await;
                 return Ok(if stopped.removed { ExitCode::SUCCESS } else { ExitCode::FAILURE });
             }
-            () = server.became_leader() => info!("Colonies server came leader"),
+            () = server.became_leader() => log_leadership(),
         }
     }
 }

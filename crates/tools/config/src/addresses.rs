@@ -3,9 +3,9 @@
 //! Invariant: an address without a scheme uses TLS if and only if its port has a certificate.
 
 use quorate::Url;
-
-use crate::settings::{Api, Config, Tls};
 use quorate_api_etcd2::Dialect;
+
+use crate::settings::{Api, Config, Gossip, Tls};
 
 const PEER_PORT: u16 = 2380;
 
@@ -47,6 +47,12 @@ impl Api {
 impl Tls {
     pub(crate) fn has_certificate(&self) -> bool {
         self.cert_file.is_some() || self.self_signed
+    }
+}
+
+impl Gossip {
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.seeds.is_empty() || self.domain.is_some() || self.cluster_size > 1 || self.read_only
     }
 }
 
@@ -92,9 +98,11 @@ impl Config {
 
     /// Returns the settings that work only if their API owns the member's client URLs, if they are set.
     pub(crate) fn primary_claims(&self) -> Vec<(Api, &'static str)> {
-        let gossip = &self.eventstore.gossip;
         let claims = [
-            (!gossip.seeds.is_empty() || gossip.domain.is_some(), Api::EventStore, "eventstore.gossip"),
+            (self.eventstore.gossip.is_enabled(), Api::EventStore, "eventstore.gossip"),
+            (self.eventstore.unix_socket, Api::EventStore, "eventstore.unix_socket"),
+            (self.eventstore.serve_console, Api::EventStore, "eventstore.serve_console"),
+            (!self.eventstore.hidden_pages.is_empty(), Api::EventStore, "eventstore.hidden_pages"),
             (self.eventstore.admin_password.is_some(), Api::EventStore, "eventstore.admin_password"),
             (self.etcd2.machine.enabled, Api::Etcd2, "etcd2.machine.enabled"),
             (self.balsa.serve_etcd3, Api::Balsa, "balsa.serve_etcd3"),
@@ -245,7 +253,16 @@ impl Config {
     /// Returns the URL on which the legacy TCP protocol of Event Store listens, if it is enabled.
     pub(crate) fn eventstore_tcp_url(&self) -> Option<String> {
         let has_tls = self.listen_urls(Api::EventStore).iter().any(|url| url.starts_with("https://"));
+        let has_tls = has_tls && !self.eventstore.tcp_plaintext;
         self.complete_listen(self.eventstore.tcp_listen.as_slice(), has_tls).pop()
+    }
+
+    pub(crate) fn eventstore_secure_tcp_url(&self) -> Option<String> {
+        self.complete_listen(self.eventstore.secure_tcp_listen.as_slice(), true).pop()
+    }
+
+    pub(crate) fn admin_urls(&self) -> Vec<String> {
+        self.complete_listen(&self.admin.listen, self.tls.has_certificate())
     }
 }
 

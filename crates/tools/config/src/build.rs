@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{
-    ApiPort, AutoCompaction, ClientLimits, JoinConfig, JwtAlgorithm, JwtSettings, TlsSettings, TlsVersions,
-    TraceSettings, WebRules,
+    ApiPort, AutoCompaction, ClientLimits, JoinConfig, JoinPolicy, JwtAlgorithm, JwtSettings, TlsSettings,
+    TlsVersions, TraceSettings, WebRules,
 };
 use quorate_api_balsa as balsa;
 use quorate_api_colonies as colonies;
@@ -18,14 +18,15 @@ use quorate_member::CLUSTER_TOKEN_DEFAULT;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_server::advertised::api_attribute;
 use quorate_server::authentication::RequiredAuthentication;
-use quorate_server::config::{AdminConfig, ConnectionLimits, Mode, ServerConfig};
+use quorate_server::config::{AdminConfig, ColoniesPorts, ConnectionLimits, Mode, ServerConfig};
+use quorate_tls::FilePassword;
 use tokio::sync::Notify;
 
 use crate::addresses::{tcp_address, without_scheme};
 use crate::settings::{Api, ClientCertificates, Config, LogFormat, Tls};
 use crate::value::{ByteSize, Secret};
 
-pub(crate) const REQUEST_BYTES_DEFAULT: usize = 1536 * 1024;
+const REQUEST_BYTES_DEFAULT: usize = 1536 * 1024;
 /// The allowance for an append's size beyond its events.
 const APPEND_OVERHEAD_BYTES: usize = 1 << 20;
 const HISTORY_BACKLOG_DEFAULT: u32 = 5_000_000;
@@ -56,7 +57,9 @@ impl Tls {
             versions: TlsVersions { min: self.min_version, max: self.max_version },
             cipher_suites: self.cipher_suites.clone(),
             self_signed_years: self.self_signed_years,
-            ..TlsSettings::default()
+            password: FilePassword(self.key_password.as_ref().map(Secret::reveal).unwrap_or_default()),
+            identifies_by_common_name: self.identify_by_common_name,
+            accepts_server_usage: self.accept_server_certificates,
         }
     }
 
@@ -97,6 +100,7 @@ impl Config {
         let inherited = || Tls {
             cert_file: shared.cert_file.clone(),
             key_file: shared.key_file.clone(),
+            key_password: shared.key_password.clone(),
             ca_file: own.ca_file.clone().or(shared.ca_file.clone()),
             crl_file: own.crl_file.clone().or(shared.crl_file.clone()),
             min_version: own.min_version.max(shared.min_version),
@@ -117,13 +121,20 @@ impl Config {
 
     pub(crate) fn request_bytes_max(&self) -> usize {
         let for_appends = self.eventstore.max_append_size.as_usize().saturating_add(APPEND_OVERHEAD_BYTES);
-        match self.clients.max_request_size {
-            Some(size) => size.as_usize(),
-            None if self.serves(Api::EventStore) => {
-                for_appends.clamp(REQUEST_BYTES_DEFAULT, COMMAND_BYTES_MAX)
-            }
-            None => REQUEST_BYTES_DEFAULT,
-        }
+        let needs = [
+            (Api::EventStore, for_appends.min(COMMAND_BYTES_MAX)),
+            (Api::Colonies, colonies::Config::default().request_bytes_max),
+        ];
+        let needed = needs.into_iter().filter(|(api, _)| self.serves(*api)).map(|(_, bytes)| bytes);
+        self.clients
+            .max_request_size
+            .map_or(needed.fold(REQUEST_BYTES_DEFAULT, usize::max), ByteSize::as_usize)
+    }
+
+    pub(crate) fn colonies_request_bytes_max(&self) -> usize {
+        self.clients
+            .max_request_size
+            .map_or(colonies::Config::default().request_bytes_max, ByteSize::as_usize)
     }
 
     fn member_config(&self, primary: Api) -> quorate_member::Config {
@@ -142,6 +153,8 @@ impl Config {
             wal_dir: storage.wal_dir.clone(),
             initial_cluster_token: cluster.token.clone().unwrap_or_else(|| default_token.to_owned()),
             initial_state: cluster.state,
+            is_named_after_address: cluster.name_follows_address,
+            standalone: cluster.standalone,
             join_policy: cluster.admit,
             join: (!cluster.join.is_empty() && !self.force_new_cluster).then_some(join),
             heartbeat_interval: raft.heartbeat_interval,
@@ -162,8 +175,9 @@ impl Config {
         }
     }
 
-    /// Returns the settings of the server. `stop` is notified if an operator asks it to shut down.
-    pub(crate) fn server_config(&self, stop: &Arc<Notify>) -> ServerConfig {
+    /// Returns the settings of the server. `mode` is the command that runs it, and `stop` is notified if an
+    /// operator asks it to shut down.
+    pub(crate) fn server_config(&self, mode: Mode, stop: &Arc<Notify>) -> ServerConfig {
         let apis = self.port_apis();
         let (primary, others) =
             apis.split_first().map_or((Api::Etcd3, &[][..]), |(first, rest)| (*first, rest));
@@ -172,6 +186,7 @@ impl Config {
         let pairs: Vec<String> =
             members.iter().map(|member| format!("{}={}", member.name, member.url)).collect();
         let has_tls = self.tls.has_certificate();
+        let admin_port = (!self.admin.listen.is_empty()).then(|| ApiPort::admin(self.admin_urls()));
         ServerConfig {
             member: self.member_config(primary),
             listen_client_urls: self.listen_urls(primary),
@@ -198,31 +213,36 @@ impl Config {
                 instance_id: self.tracing.instance_id.clone(),
                 sampled_per_million: self.tracing.sampling_rate,
             }),
-            admin: self.admin_config(),
-            api_ports: others.iter().map(|api| self.api_port(*api, stop)).collect(),
+            admin: self.admin_config(mode),
+            api_ports: others.iter().map(|api| self.api_port(*api, stop)).chain(admin_port).collect(),
             console: match self.serves(Api::Console) {
                 true => without_scheme(&self.listen_urls(Api::Console)[0]).to_owned(),
                 false => String::new(),
             },
-            console_on_client_port: false,
+            console_on_client_port: self.eventstore.serve_console,
         }
     }
 
-    fn admin_config(&self) -> AdminConfig {
-        let gossip = &self.eventstore.gossip;
+    fn admin_config(&self, command: Mode) -> AdminConfig {
         // The mode determines how a new member joins.
-        let mode = match self.etcd2.machine.enabled {
-            true => Mode::Etcd2,
-            false if gossip.domain.is_some() || !gossip.seeds.is_empty() => Mode::EventStore,
-            false => Mode::Start,
+        let mode = match command {
+            Mode::Start if self.etcd2.machine.enabled => Mode::Etcd2,
+            Mode::Start if self.eventstore.gossip.is_enabled() => Mode::EventStore,
+            command => command,
         };
-        let is_closed = mode == Mode::Etcd2 && self.cluster.admit == Default::default();
+        let is_open = match mode {
+            Mode::Etcd2 => self.cluster.admit >= JoinPolicy::Anyone,
+            mode => mode == Mode::Start,
+        };
+        let ports = |server: colonies::ServerPorts| {
+            (server.name, ColoniesPorts { relay: server.relay, api: server.api })
+        };
         AdminConfig {
             mode,
             requires_auth: self.eventstore.admin_password.is_some(),
-            trusts_local_clients: !is_closed && !self.peer_tls().requires_client_certs(),
+            trusts_local_clients: is_open && !self.peer_tls().requires_client_certs(),
             bcrypt_cost: self.auth.bcrypt_cost,
-            ..AdminConfig::default()
+            colonies_ports: self.colonies_config().servers.into_iter().map(ports).collect(),
         }
     }
 
@@ -243,12 +263,20 @@ impl Config {
     fn attributes(&self, other_apis: &[Api]) -> Vec<String> {
         let is_listed = |api: &Api| *api == Api::Colonies && !self.colonies.servers.is_empty();
         let attribute = |api: &Api| Some(api_attribute(api.name(), self.advertised_urls(*api)?.first()?));
-        let tcp = self
-            .eventstore_tcp_url()
-            .and_then(|url| self.advertised(self.eventstore.tcp_advertise.as_slice(), &[url]));
-        let has_tls = self.eventstore_tcp_url().is_some_and(|url| url.starts_with("https://"));
-        let tcp_prefix = if has_tls { eventstore::SECURE_TCP_URL } else { eventstore::TCP_URL };
-        let tcp = tcp.map(|urls| format!("{tcp_prefix}{}", without_scheme(&urls[0])));
+        let tcp_attribute = |(url, explicit): (Option<String>, &Option<String>)| {
+            let url = url?;
+            let prefix =
+                if url.starts_with("https://") { eventstore::SECURE_TCP_URL } else { eventstore::TCP_URL };
+            Some(format!(
+                "{prefix}{}",
+                without_scheme(self.advertised(explicit.as_slice(), &[url])?.first()?)
+            ))
+        };
+        let tcp = [
+            (self.eventstore_tcp_url(), &self.eventstore.tcp_advertise),
+            (self.eventstore_secure_tcp_url(), &self.eventstore.secure_tcp_advertise),
+        ];
+        let tcp = tcp.into_iter().filter_map(tcp_attribute);
         let apis = other_apis.iter().filter(|api| !is_listed(api)).filter_map(attribute);
         apis.chain(tcp).chain(eventstore::priority_url(self.eventstore.priority)).collect()
     }
@@ -258,7 +286,8 @@ impl Config {
         let urls = self.listen_urls(api);
         let port = match api {
             Api::EventStore => {
-                eventstore::server::api_port(urls, self.eventstore_tcp_url(), self.eventstore_config(stop))
+                let tcp_urls = self.eventstore_tcp_url().into_iter().chain(self.eventstore_secure_tcp_url());
+                eventstore::server::api_port(urls, tcp_urls.collect(), self.eventstore_config(stop))
             }
             Api::Etcd2 => etcd2::server::api_port(urls, self.etcd2_config()),
             Api::Balsa => {
@@ -323,6 +352,20 @@ impl Config {
             requires_auth: self.requires_authentication() || settings.admin_password.is_some(),
             has_tls: self.listen_urls(Api::EventStore).iter().any(|url| url.starts_with("https://")),
             anonymous_streams: settings.anonymous_streams,
+            clients: eventstore::server::ClientOptions {
+                unix_socket: settings.unix_socket,
+                tcp_keepalive: eventstore::server::KeepAlive {
+                    interval: settings.tcp_keepalive_interval,
+                    timeout: settings.tcp_keepalive_timeout,
+                },
+                serves_console: settings.serve_console,
+                hidden_pages: settings.hidden_pages.clone(),
+                anonymous_statistics: settings.anonymous_statistics,
+                anonymous_gossip: settings.anonymous_gossip,
+                logs_requests: settings.log_requests,
+                logs_failed_logins: settings.log_failed_logins,
+                ..eventstore::server::ClientOptions::default()
+            },
             projections: projections.enabled.then(|| eventstore::ProjectionsConfig {
                 compilation_time: projections.compilation_timeout,
                 execution_time: projections.execution_timeout,
@@ -344,14 +387,14 @@ impl Config {
         let (settings, gossip) = (&self.eventstore, &self.eventstore.gossip);
         let seeds = match &gossip.domain {
             Some(name) => Some(GossipSeeds::Domain { name: name.clone(), port: gossip.port }),
-            None => (!gossip.seeds.is_empty()).then(|| GossipSeeds::Listed(gossip.seeds.clone())),
+            None => gossip.is_enabled().then(|| GossipSeeds::Listed(gossip.seeds.clone())),
         };
         let passwords = settings.admin_password.as_ref().zip(settings.ops_password.as_ref());
         eventstore::server::NodeOptions {
             api: self.eventstore_config(stop),
             tcp_address: self.eventstore_tcp_url().map(|url| without_scheme(&url).to_owned()),
-            tcp_without_tls: false,
-            secure_tcp_address: None,
+            tcp_without_tls: settings.tcp_plaintext,
+            secure_tcp_address: self.eventstore_secure_tcp_url().map(|url| without_scheme(&url).to_owned()),
             gossip: seeds.map(|seeds| GossipOptions {
                 seeds,
                 cluster_size: gossip.cluster_size,
@@ -392,16 +435,13 @@ impl Config {
         }
     }
 
-    fn colonies_config(&self) -> colonies::Config {
+    pub(crate) fn colonies_config(&self) -> colonies::Config {
         let settings = &self.colonies;
         let url =
             self.advertised_urls(Api::Colonies).unwrap_or_else(|| self.listen_urls(Api::Colonies)).remove(0);
         let (host, port) = tcp_address(&url).unwrap_or_default();
         colonies::Config {
-            request_bytes_max: self
-                .clients
-                .max_request_size
-                .map_or(REQUEST_BYTES_DEFAULT, ByteSize::as_usize),
+            request_bytes_max: self.colonies_request_bytes_max(),
             response_bytes_max: settings.response_memory.as_usize(),
             timezone: settings.timezone.clone(),
             nonces: settings.nonces,

@@ -9,16 +9,17 @@ use quorate_api_etcd2::Dialect;
 use quorate_models::staged::COMMAND_BYTES_MAX;
 use quorate_models::tree::HISTORY_EVENTS_MAX;
 use quorate_net::passwords::PASSWORD_BYTES_MAX;
+use quorate_server::config::Mode;
 use quorate_server::marker::ProtocolMarker;
 use quorate_server::validation::{ELECTION_TIMEOUT_MAX, HEARTBEATS_PER_ELECTION_MIN};
 use quorate_tls::{PortKind, TlsSettings};
 
 use crate::addresses::{tcp_address, to_url};
-use crate::settings::{Api, ClientCertificates, Config};
+use crate::settings::{Api, ClientCertificates, Config, Tls};
 use crate::sources::is_within;
 
 /// Settings that have no effect without another one. A section stands for all of its other settings.
-const DEPENDENCIES: [(&str, &[&str]); 13] = [
+const DEPENDENCIES: [(&str, &[&str]); 16] = [
     ("cluster.join_as_learner", &["cluster.join"]),
     ("cluster.join_timeout", &["cluster.join"]),
     ("log.rotate_max_age", &["log.rotate_size"]),
@@ -26,6 +27,9 @@ const DEPENDENCIES: [(&str, &[&str]); 13] = [
     ("tracing", &["tracing.address"]),
     ("etcd3.jwt", &["etcd3.jwt.algorithm"]),
     ("eventstore.tcp_advertise", &["eventstore.tcp_listen"]),
+    ("eventstore.tcp_plaintext", &["eventstore.tcp_listen"]),
+    ("eventstore.secure_tcp_advertise", &["eventstore.secure_tcp_listen"]),
+    ("peer.tls.identify_by_common_name", &["peer.tls.allowed_common_names"]),
     ("eventstore.admin_password", &["eventstore.ops_password"]),
     ("eventstore.ops_password", &["eventstore.admin_password"]),
     ("eventstore.gossip", &["eventstore.gossip.seeds", "eventstore.gossip.domain"]),
@@ -35,7 +39,8 @@ const DEPENDENCIES: [(&str, &[&str]); 13] = [
 ];
 
 /// Groups of settings of which at most one may be set.
-const ALTERNATIVES: [&[&str]; 7] = [
+const ALTERNATIVES: [&[&str]; 8] = [
+    &["cluster.standalone", "cluster.members"],
     &["data_dir", "storage.in_memory"],
     &["storage.wal_dir", "storage.in_memory"],
     &["cluster.members", "cluster.join", "eventstore.gossip", "etcd2.machine"],
@@ -80,6 +85,7 @@ pub(crate) struct ListenUrl {
 pub(crate) enum PortRole {
     Peer,
     Clients(Api),
+    Admin,
     Metrics,
 }
 
@@ -108,7 +114,7 @@ struct Checker<'a> {
 impl Config {
     /// Returns all problems. Reads certificates and looks at the data directory, but changes nothing.
     pub(crate) fn conflicts(&self) -> Vec<Conflict> {
-        let server = self.server_config(&Arc::default());
+        let server = self.server_config(Mode::Start, &Arc::default());
         let changed = self.changed().into_iter().map(|(key, _)| key).collect();
         let mut checker =
             Checker { config: self, changed, has_data: server.has_data(), conflicts: Vec::new() };
@@ -155,7 +161,10 @@ impl Config {
         }
         let http = self.complete_listen(&self.etcd3.listen_http, has_tls);
         let tcp = self.eventstore_tcp_url().into_iter().collect();
+        let secure_tcp = self.eventstore_secure_tcp_url().into_iter().collect();
         groups.extend([
+            ("admin.listen".to_owned(), self.admin_urls(), PortRole::Admin),
+            ("eventstore.secure_tcp_listen".to_owned(), secure_tcp, PortRole::Clients(Api::EventStore)),
             ("etcd3.listen_http".to_owned(), http, PortRole::Clients(Api::Etcd3)),
             ("eventstore.tcp_listen".to_owned(), tcp, PortRole::Clients(Api::EventStore)),
             (
@@ -179,17 +188,18 @@ impl Config {
     /// listed again.
     pub(crate) fn unauthenticated_ports(&self) -> Vec<ListenUrl> {
         let has_users = self.requires_authentication() || self.eventstore.admin_password.is_some();
+        let is_certified = |port: &ListenUrl, tls: &Tls| {
+            port.has_tls()
+                && tls.cert_file.is_some()
+                && tls.client_certificates == Some(ClientCertificates::Required)
+        };
         let is_protected = |port: &ListenUrl| match port.role {
             PortRole::Peer => !port.has_tls() || self.peer_tls().requires_client_certs(),
             // The console is a client of the other ports, and can listen only where they do.
             PortRole::Metrics | PortRole::Clients(Api::Console) => true,
             PortRole::Clients(Api::Balsa) if self.balsa.token.is_some() && !self.balsa.serve_etcd3 => true,
-            PortRole::Clients(api) => {
-                let tls = self.tls_of(api).1;
-                let is_certified =
-                    tls.client_certificates == Some(ClientCertificates::Required) && tls.cert_file.is_some();
-                has_users || (port.has_tls() && is_certified)
-            }
+            PortRole::Clients(api) => has_users || is_certified(port, self.tls_of(api).1),
+            PortRole::Admin => has_users || is_certified(port, &self.tls),
         };
         self.all_listen_urls().into_iter().filter(|port| port.is_exposed() && !is_protected(port)).collect()
     }
@@ -238,10 +248,10 @@ impl Checker<'_> {
         let reason = "a directory is required, such as --data-dir /var/lib/quorate/data";
         self.reject(data_dir.is_none() && !storage.in_memory, "data_dir", reason);
         self.reject(log.outputs.is_empty(), "log.outputs", "at least one output is required");
-        if log.rotate_size.is_some() && !matches!(&log.outputs[..], [only] if only.is_file()) {
+        if log.rotate_size.is_some() && log.outputs.iter().filter(|output| output.is_file()).count() != 1 {
             self.report(
                 &["log.rotate_size", "log.outputs"],
-                "log.rotate_size requires a file as the only output",
+                "log.rotate_size requires exactly one file among log.outputs",
             );
         }
     }
@@ -263,7 +273,10 @@ impl Checker<'_> {
             if let Some(primary) = primary.filter(|primary| *primary != api) {
                 self.report(
                     &[key, "apis"],
-                    format!("{key} cannot be used together with the {} API", primary.name()),
+                    format!(
+                        "{key} cannot be used together with the {} API; remove one of them",
+                        primary.name()
+                    ),
                 );
             }
         }
@@ -312,13 +325,9 @@ impl Checker<'_> {
                 format!("{entry:?} is not NAME=HOST:PEERPORT:RELAYPORT:APIPORT"),
             );
         }
-        let bytes_min = 8 * self
-            .config
-            .clients
-            .max_request_size
-            .map_or(crate::build::REQUEST_BYTES_DEFAULT as u128, |size| size.0.into());
+        let bytes_min = self.config.colonies_request_bytes_max().saturating_mul(8);
         let reason = format!("must be at least {bytes_min} bytes, eight times the size of a request");
-        self.reject(u128::from(colonies.response_memory.0) < bytes_min, "colonies.response_memory", reason);
+        self.reject(colonies.response_memory.as_usize() < bytes_min, "colonies.response_memory", reason);
         if let Some(Err(error)) = self.config.history_target().map(|target| target.database.check()) {
             let message =
                 error.to_string().replace("--dbsslrootcert", "ca_file").replace("--dbsslmode", "ssl_mode");
@@ -380,6 +389,7 @@ impl Checker<'_> {
             ("etcd3.compact_after", etcd3.compact_after.is_some_and(|age| age.is_zero())),
             ("etcd3.compact_after_revisions", etcd3.compact_after_revisions == Some(0)),
             ("etcd2.read_timeout", etcd2.read_timeout.is_zero()),
+            ("eventstore.tcp_keepalive_interval", eventstore.tcp_keepalive_interval.is_zero()),
             ("eventstore.max_event_size", eventstore.max_event_size.0 == 0),
             ("eventstore.max_append_size", eventstore.max_append_size.0 == 0),
             ("eventstore.scavenge.grace_period", eventstore.scavenge.grace_period.is_zero()),
@@ -402,6 +412,7 @@ impl Checker<'_> {
             ("tracing.address", tracing.address.as_slice()),
             ("eventstore.gossip.seeds", &eventstore.gossip.seeds),
             ("eventstore.tcp_advertise", eventstore.tcp_advertise.as_slice()),
+            ("eventstore.secure_tcp_advertise", eventstore.secure_tcp_advertise.as_slice()),
         ] {
             self.reject(addresses.iter().any(is_malformed), key, "expected HOST:PORT");
         }
@@ -430,7 +441,7 @@ impl Checker<'_> {
                 PortRole::Clients(api) => {
                     (self.config.tls_of(api).0, self.config.tls_of(api).1.has_certificate())
                 }
-                PortRole::Metrics => ("tls", self.config.tls.has_certificate()),
+                PortRole::Admin | PortRole::Metrics => ("tls", self.config.tls.has_certificate()),
             };
             if port.has_tls() && !has_certificate {
                 let message =
@@ -572,7 +583,9 @@ impl Checker<'_> {
         let config = self.config;
         for (section, tls) in [("tls", &config.tls), ("colonies.tls", &config.colonies.tls)] {
             let key = |name: &str| format!("{section}.{name}");
-            for name in ["check_addresses", "outgoing_cert_file", "outgoing_key_file"] {
+            for name in
+                ["check_addresses", "identify_by_common_name", "outgoing_cert_file", "outgoing_key_file"]
+            {
                 let is_set = self.first_changed(&key(name)).is_some();
                 self.reject(is_set, &key(name), format!("this applies only to peers; set peer.tls.{name}"));
             }
@@ -581,7 +594,13 @@ impl Checker<'_> {
                 self.report(&[&key("client_certificates"), &key("ca_file")], message);
                 continue;
             }
-            let dependents = ["certificate_users", "allowed_common_names", "allowed_hostnames"].map(key);
+            let dependents = [
+                "certificate_users",
+                "allowed_common_names",
+                "allowed_hostnames",
+                "accept_server_certificates",
+            ]
+            .map(key);
             match dependents.iter().find(|key| self.first_changed(key).is_some()) {
                 Some(dependent) if !tls.verifies_clients() => {
                     let message = format!("{dependent} has no effect without {section}.client_certificates");

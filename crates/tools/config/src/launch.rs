@@ -8,7 +8,7 @@ use quorate::colonies::{self, HistoryBacklog};
 use quorate::{SHARED_APIS, Server};
 use quorate_api_balsa::{ConsoleSink, NullSink};
 use quorate_colonies_postgres::history;
-use quorate_server::config::ServerConfig;
+use quorate_server::config::{Mode, ServerConfig};
 use quorate_server::data_dir::reject_etcd_data;
 use tokio::sync::Notify;
 
@@ -18,14 +18,17 @@ use crate::value::Secret;
 /// Opens the data directory, binds the ports and starts the member. Returns before a leader is known, but may
 /// wait indefinitely for the other members of a cluster that is being discovered.
 ///
-/// `stop` is notified when an operator asks the member through an API to shut down.
+/// `mode` is the command that runs the member. `stop` is notified when an operator asks the member through an API to shut down.
 ///
 /// # Errors
 /// The data directory cannot be used, a port cannot be bound, or the member cannot join its cluster. Nothing is
 /// left running.
-pub async fn launch(config: &Config, stop: &Arc<Notify>) -> anyhow::Result<Server> {
+pub async fn launch(config: &Config, mode: Mode, stop: &Arc<Notify>) -> anyhow::Result<Server> {
     let primary = *config.port_apis().first().context("no API is enabled")?;
-    let server = config.server_config(stop);
+    if config.storage.lock_memory {
+        quorate_command::process::lock_memory()?;
+    }
+    let server = config.server_config(mode, stop);
     if primary == Api::EventStore {
         let options = config.eventstore_options(stop);
         return Ok(Server(quorate_api_eventstore::server::start_node(server, &options, SHARED_APIS).await?));

@@ -17,11 +17,15 @@ mod launch;
 mod print;
 pub mod settings;
 mod sources;
+#[cfg(test)]
+mod tests;
+pub mod translate;
 mod value;
 
 pub use addresses::host_and_port;
 pub use launch::{launch, ready};
 pub use print::{SettingHelp, all_settings};
+pub use quorate_server::config::Mode;
 pub use settings::Config;
 pub use sources::{Problems, Sources};
 pub use value::{ByteSize, Secret};

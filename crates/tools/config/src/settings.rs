@@ -82,6 +82,7 @@ sections! {
         auth: Auth,
         insecure: Insecure,
         log: Log,
+        admin: Admin,
         metrics: Metrics,
         tracing: Tracing,
         raft: Raft,
@@ -121,6 +122,10 @@ sections! {
         promote_learners: bool,
         /// Reject membership changes that would cause a loss of quorum.
         strict_membership: bool = true,
+        /// Run a cluster of one even on the data of a larger cluster, which then becomes a new cluster.
+        standalone: bool,
+        /// The name changes with the address, as in Event Store, so it does not identify the data directory.
+        name_follows_address: bool,
     }
 
     /// The port for the other members.
@@ -134,10 +139,12 @@ sections! {
 
     /// Certificates and TLS options.
     Tls {
-        /// The PEM certificate chain. Setting it enables TLS. The file is reloaded when it changes.
+        /// The certificate chain, as PEM or PKCS #12. Setting it enables TLS. It is reloaded when it changes.
         cert_file: Option<PathBuf>,
-        /// The PEM private key of the certificate.
+        /// The private key of the certificate.
         key_file: Option<PathBuf>,
+        /// The password of an encrypted key or a PKCS #12 archive.
+        key_password: Option<Secret>,
         /// The file or directory with the CA certificates that other certificates are verified against.
         ca_file: Option<PathBuf>,
         /// Whether clients must present a certificate. Defaults to `none`; peers always must.
@@ -146,6 +153,10 @@ sections! {
         certificate_users: bool,
         /// If not empty, the other side's certificate must have one of these common names.
         allowed_common_names: Vec<String>,
+        /// For peers: trust `allowed_common_names` alone, which may begin with `*.`, and ignore host names.
+        identify_by_common_name: bool,
+        /// Accept a client's or peer's certificate that is valid only for servers, as those of public CAs are.
+        accept_server_certificates: bool,
         /// If not empty, the other side's certificate must be valid for one of these host names.
         allowed_hostnames: Vec<String>,
         /// For peers: require the address that a peer connects from to match its certificate.
@@ -195,12 +206,18 @@ sections! {
         format: LogFormat = LogFormat::Text,
         /// The destinations: `stderr`, `stdout`, `systemd/journal` or the path of a file.
         outputs: Vec<LogOutput> = vec![LogOutput("stderr".to_owned())],
-        /// The size at which the log file is rotated. Requires a file as the only output.
+        /// The size at which the log file is rotated. Exactly one of the outputs must be a file.
         rotate_size: Option<ByteSize>,
         /// The age at which rotated files are removed.
         rotate_max_age: Option<Duration>,
         /// The number of rotated files to retain.
         rotate_max_files: Option<usize>,
+    }
+
+    /// The admin API, which the client ports also serve.
+    Admin {
+        /// Additional addresses that serve only the admin API, metrics and health checks.
+        listen: Vec<String>,
     }
 
     /// Metrics and health checks, which the client ports also serve.
@@ -254,8 +271,8 @@ sections! {
 
     /// Limits for the clients of all APIs.
     Clients {
-        /// The maximum size of a request. Defaults to 1536 KiB, or with the Event Store API to 1 MiB more than
-        /// `eventstore.max_append_size`.
+        /// The maximum size of a request. Defaults to the most that a served API needs: 1536 KiB for etcd and
+        /// balsa, 16 MiB for Colonies, and for Event Store 1 MiB more than `eventstore.max_append_size`.
         max_request_size: Option<ByteSize>,
         /// The maximum number of concurrent requests on one connection.
         max_concurrent_streams: Option<u32>,
@@ -322,6 +339,22 @@ sections! {
         tcp_listen: Option<String>,
         /// The `HOST:PORT` under which clients reach the legacy TCP protocol.
         tcp_advertise: Option<String>,
+        /// Serve `tcp_listen` without TLS even though the other ports have it.
+        tcp_plaintext: bool,
+        /// A second `IP:PORT` for the legacy TCP protocol, which always uses TLS.
+        secure_tcp_listen: Option<String>,
+        /// The `HOST:PORT` under which clients reach `secure_tcp_listen`.
+        secure_tcp_advertise: Option<String>,
+        /// The interval between heartbeats to an idle client of the legacy TCP protocol.
+        tcp_keepalive_interval: Duration = Duration::from_secs(5),
+        /// How long to wait for the response to such a heartbeat.
+        tcp_keepalive_timeout: Duration = Duration::from_secs(25),
+        /// Also serve the API, without TLS, on the socket `kurrent.sock` in the data directory.
+        unix_socket: bool,
+        /// Serve the web console under `/ui/` on the first address.
+        serve_console: bool,
+        /// Pages that the first address does not serve. An entry that ends with a slash hides all below it.
+        hidden_pages: Vec<String>,
         /// The available member with the highest priority leads.
         priority: i32,
         /// The maximum size of one event.
@@ -330,6 +363,14 @@ sections! {
         max_append_size: ByteSize = ByteSize(16 * MIB),
         /// Let unauthenticated clients read and write ordinary streams.
         anonymous_streams: bool,
+        /// Let unauthenticated clients read `/stats` and `/metrics`.
+        anonymous_statistics: bool,
+        /// Let unauthenticated clients read gossip.
+        anonymous_gossip: bool = true,
+        /// Log each request.
+        log_requests: bool,
+        /// Log failed authentication attempts.
+        log_failed_logins: bool,
         /// The initial password of the user `admin`, as an alternative to `auth.root_password` for a member
         /// that serves only this API.
         admin_password: Option<Secret>,
@@ -461,7 +502,7 @@ sections! {
         executor_lease: Duration,
         /// Let an executor replace an existing one with the same name.
         allow_reregistration: bool,
-        /// How long closed processes and workflows are retained.
+        /// How long logs and successful processes and workflows are retained.
         retention: Duration,
         /// The number of closed processes that are retained per colony and final state.
         max_closed_processes: u32 = 1_000_000,

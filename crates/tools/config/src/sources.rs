@@ -8,7 +8,7 @@ use toml::Value as Toml;
 use toml::de::{DeTable, DeValue};
 
 use crate::print::{SettingHelp, all_settings};
-use crate::settings::Config;
+use crate::settings::{Config, Insecure};
 use crate::value::{Input, Node as _};
 
 const VARIABLE_PREFIX: &str = "QUORATE_";
@@ -63,6 +63,8 @@ pub struct Sources {
     /// The keys whose values could not be read. Problems that follow from their absence are not reported.
     unreadable: Vec<String>,
     is_file_unreadable: bool,
+    /// Whether the initial values are those of a compatibility command.
+    is_translation: bool,
     problems: Vec<(Origin, String)>,
 }
 
@@ -76,8 +78,22 @@ impl Sources {
             origins: BTreeMap::new(),
             unreadable: Vec::new(),
             is_file_unreadable: false,
+            is_translation: false,
             problems: Vec::new(),
         }
+    }
+
+    /// Starts from the values of a compatibility command. Only the shared settings can be read, and only the
+    /// problems that they cause are reported.
+    pub(crate) fn for_translation(
+        config: Config,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Self {
+        let mut sources = Self { is_translation: true, ..Self::new(config, variables) };
+        sources.known.retain(|setting| crate::translate::is_shared(&setting.key));
+        // These commands keep the defaults of their originals.
+        sources.config.insecure = Insecure { allow_plaintext: true, allow_unauthenticated: true };
+        sources
     }
 
     /// Reads a TOML file.
@@ -304,7 +320,9 @@ impl Sources {
     pub fn finish(mut self) -> Result<Config, Problems> {
         self.load_secrets();
         // Without the complete file, every conclusion from a missing setting would be misleading.
-        let conflicts = if self.is_file_unreadable { Vec::new() } else { self.config.conflicts() };
+        let is_unchanged = self.is_translation && self.origins.is_empty();
+        let conflicts =
+            if self.is_file_unreadable || is_unchanged { Vec::new() } else { self.config.conflicts() };
         for conflict in conflicts {
             let involves = |unreadable: &String| conflict.keys.iter().any(|key| is_within(unreadable, key));
             if self.unreadable.iter().any(involves) {
@@ -312,6 +330,9 @@ impl Sources {
             }
             let mut origins = conflict.keys.iter().map(|key| (key, self.origin_of(key)));
             let first = origins.find(|(_, origin)| *origin != Origin::Default);
+            if self.is_translation && first.is_none() {
+                continue;
+            }
             let others = origins.filter(|(_, origin)| *origin != Origin::Default);
             let others: Vec<String> =
                 others.map(|(key, origin)| format!("{key} is set at {origin}")).collect();

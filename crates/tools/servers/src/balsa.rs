@@ -1,14 +1,12 @@
 //! `quorate balsa`: runs one node of a balsa cluster, configured by environment variables.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use anyhow::Context as _;
-use quorate::balsa::{self, ConsoleSink};
 use quorate_api_balsa::settings::BalsaEnvironment;
 use quorate_command::logging::{self, Format};
 use quorate_command::{print, process, version};
+use quorate_config::{Config, Mode, translate};
 use tracing::{error, info};
 
 pub const USAGE: &str = "Run one node of a balsa cluster. The node is configured by these environment variables:
@@ -47,11 +45,13 @@ With only these set, a node without data bootstraps and leads its own cluster un
 Flags:
   --console [[HOST:]PORT]  serve the web console, using the client port's TLS settings and token
                            (default 127.0.0.1:2384)
+  --print-config           print the equivalent file for 'quorate start' instead of starting
   --help, --version
 ";
 
 /// Runs the command.
 pub fn main(arguments: &[String]) -> ExitCode {
+    let (arguments, prints_config) = translate::take_print_flag(arguments);
     let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.splitn(2, '=')).collect();
     let console = match words[..] {
         [] => None,
@@ -71,7 +71,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
     let variable = |name: &str| {
         console.filter(|_| name == "CONSOLE_ADDR").map(Into::into).or_else(|| std::env::var_os(name))
     };
-    let environment = match BalsaEnvironment::read(variable) {
+    let BalsaEnvironment { settings, log_level } = match BalsaEnvironment::read(variable) {
         Ok(environment) => environment,
         Err(problems) => {
             for problem in problems {
@@ -81,35 +81,25 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    run(&environment).unwrap_or_else(|error| {
+    let config = translate::balsa(&settings, logging::stderr_settings(log_level, Format::Console));
+    let config = match translate::complete(config, "quorate balsa", prints_config) {
+        Ok(config) => config,
+        Err(status) => return status,
+    };
+    run(&config).unwrap_or_else(|error| {
         eprintln!("quorate balsa: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
 
-/// Writes to the process's stdout and stderr. Write errors are ignored, because they must not stop the node.
-struct Terminal;
-
-impl ConsoleSink for Terminal {
-    fn out(&self, line: &str) {
-        let _ = writeln!(std::io::stdout().lock(), "{line}");
-    }
-
-    fn log(&self, line: &str) {
-        let _ = writeln!(std::io::stderr().lock(), "{line}");
-    }
-}
-
-fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
-    logging::install(&logging::stderr_settings(environment.log_level, Format::Console))?;
+fn run(config: &Config) -> anyhow::Result<ExitCode> {
+    logging::install(&config.log_settings())?;
     process::serve(async |signals| {
-        let mut settings = environment.settings.clone();
-        settings.traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
         // Startup may block for a while on a join request to other nodes, so a signal must be able to
         // interrupt it.
-        let starting = tokio::task::spawn_blocking(move || balsa::start(&settings, Arc::new(Terminal)));
+        let stop = Arc::default();
         let node = tokio::select! {
-            started = starting => started.context("cannot start the node")??,
+            started = quorate_config::launch(config, Mode::Balsa, &stop) => started?,
             signal = signals.next() => {
                 info!("received {signal} before the node had started");
                 // Exit without joining the thread, which may be blocked on other nodes.
@@ -133,7 +123,7 @@ fn run(environment: &BalsaEnvironment) -> anyhow::Result<ExitCode> {
         };
         signals.stop_with(node.shutdown()).await;
         if stopped.removed {
-            let name = &environment.settings.node_id;
+            let name = &config.name;
             eprintln!("{name} was removed from its cluster. To rejoin, start it with an empty volume.");
             return Ok(ExitCode::SUCCESS);
         }

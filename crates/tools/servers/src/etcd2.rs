@@ -3,20 +3,23 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
-use anyhow::Context as _;
 use quorate::Server;
-use quorate::etcd2::{self, Config, wipe};
+use quorate::etcd2::wipe;
 use quorate_api_etcd2::settings::{FlagValues, SYSTEM_FILE, log_settings, machine_config, page};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{logging, print};
+use quorate_config::{Config, Mode, translate};
 use quorate_server::settings::Notice;
 use tracing::{error, info, warn};
 
 /// Runs the command. `selection_notice` explains why this command was selected, if the binary's name decided
 /// it.
 pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode {
-    let values = match FlagValues::gather(arguments, process::variables(), Path::new(SYSTEM_FILE)) {
+    let (arguments, prints_config) = translate::take_print_flag(arguments);
+    let variables = process::variables().filter(|(name, _)| !translate::is_shared_variable(name));
+    let values = match FlagValues::gather(&arguments, variables, Path::new(SYSTEM_FILE)) {
         Ok(values) => values,
         // Like etcd 0.4, print the usage first and then the error.
         Err(error) => {
@@ -31,8 +34,12 @@ pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode 
         return print::line(&quorate_command::version::text());
     }
     values.deprecation_warnings().iter().for_each(|deprecation| eprintln!("{deprecation}"));
-    let config = match machine_config(&values) {
-        Ok(config) => config,
+    let translated = machine_config(&values).map_err(|error| error.to_string()).and_then(|machine| {
+        translate::etcd2(&machine, log_settings(&values)).map_err(|error| error.to_string())
+    });
+    let config = match translated.map(|config| translate::complete(config, "quorate etcd2", prints_config)) {
+        Ok(Ok(config)) => config,
+        Ok(Err(status)) => return status,
         Err(error) => {
             eprintln!("quorate etcd2: {error}\nRun 'quorate etcd2 -help' for the flags.");
             return ExitCode::FAILURE;
@@ -45,21 +52,19 @@ pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode 
 }
 
 fn run(values: &FlagValues, config: &Config, selection_notice: Option<Notice>) -> anyhow::Result<ExitCode> {
-    if let Err(error) = logging::install(&log_settings(values)) {
+    if let Err(error) = logging::install(&config.log_settings()) {
         eprintln!("quorate etcd2: {error}");
         return Ok(ExitCode::FAILURE);
     }
     logging::log_notices(selection_notice.iter().chain(values.notices()));
-    let traces = quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
-    if values.bool("f") || values.bool("force") {
-        warn!("-force is set: removing the data in {}", config.data_dir.display());
-        wipe(&config.data_dir)?;
+    if let Some(dir) = config.data_dir.as_deref().filter(|_| values.bool("f") || values.bool("force")) {
+        warn!("-force is set: removing the data in {}", dir.display());
+        wipe(dir)?;
     }
     process::serve(async |signals| {
-        let machine = Config { traces, ..config.clone() };
-        let starting = tokio::task::spawn_blocking(move || etcd2::start(&machine));
+        let stop = Arc::default();
         let server = tokio::select! {
-            started = starting => started.context("cannot start the machine")??,
+            started = quorate_config::launch(config, Mode::Etcd2, &stop) => started?,
             signal = signals.next() => {
                 info!("received {signal} before the machine joined a cluster; exiting");
                 // Nothing has been acknowledged yet, and the thread that waits for the peers cannot be

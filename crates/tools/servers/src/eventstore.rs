@@ -3,16 +3,17 @@
 
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use quorate::Server;
-use quorate::eventstore::{self, Settings};
 use quorate_api_eventstore::server::is_live;
 use quorate_api_eventstore::settings::{Command, EventStoreStartup, Installation, page, read};
 use quorate_command::logging::{self, Format, LogRotation};
+use quorate_command::print;
 use quorate_command::process::{self, StopSignals};
-use quorate_command::{memory, print};
-use quorate_server::settings::{Notice, Severity};
+use quorate_config::{Config, Mode, translate};
+use tokio::sync::Notify;
 use tracing::{error, info, warn};
 
 /// The executable names of the servers that this command replaces.
@@ -41,7 +42,8 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(format!("cannot read {path}: {error}")),
     };
-    let mut startup = match read(arguments, process::variables(), &installation, &read_file) {
+    let (arguments, prints_config) = translate::take_print_flag(arguments);
+    let startup = match read(&arguments, process::variables(), &installation, &read_file) {
         Ok(Command::Help) => return print::text(&page()),
         Ok(Command::Version) => return print::line(&quorate_command::version::quorate_line()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
@@ -52,13 +54,41 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match run(&mut startup) {
-        Ok(status) => status,
-        Err(error) => {
-            error!("the node is stopping: {}", print::error_chain(&error));
-            ExitCode::FAILURE
-        }
+    let EventStoreStartup {
+        settings,
+        log_level,
+        log_dir,
+        logs_json,
+        log_file_bytes_max,
+        log_files_max,
+        notices,
+    } = &*startup;
+    let log_file = log_dir.as_ref().map(|dir| dir.join(LOG_FILE).display().to_string());
+    let log = logging::Settings {
+        level: *log_level,
+        format: if *logs_json { Format::Json } else { Format::Console },
+        outputs: std::iter::once("stdout".to_owned()).chain(log_file).collect(),
+        rotation: Some(LogRotation::by_size(*log_file_bytes_max, *log_files_max)),
+    };
+    let translated = translate::eventstore(settings, log);
+    let config =
+        match translated.map(|config| translate::complete(config, "quorate eventstore", prints_config)) {
+            Ok(Ok(config)) => config,
+            Ok(Err(status)) => return status,
+            Err(error) => {
+                eprintln!("quorate eventstore: {error}");
+                return ExitCode::FAILURE;
+            }
+        };
+    if let Err(error) = install_log(&config, log_dir.as_deref()) {
+        eprintln!("quorate eventstore: {}", print::error_chain(&error));
+        return ExitCode::FAILURE;
     }
+    logging::log_notices(notices);
+    process::serve(async |signals| serve(&config, signals).await).unwrap_or_else(|error| {
+        error!("the node is stopping: {}", print::error_chain(&error));
+        ExitCode::FAILURE
+    })
 }
 
 /// Runs the container image's health check, for which the image has neither a shell nor curl.
@@ -72,43 +102,18 @@ fn check_health(address: &str) -> ExitCode {
     }
 }
 
-fn install_log(startup: &EventStoreStartup) -> anyhow::Result<()> {
-    let mut outputs = vec!["stdout".to_owned()];
-    if let Some(dir) = &startup.log_dir {
+fn install_log(config: &Config, log_dir: Option<&Path>) -> anyhow::Result<()> {
+    if let Some(dir) = log_dir {
         std::fs::create_dir_all(dir)
             .with_context(|| format!("--log: cannot create the directory {}", dir.display()))?;
-        outputs.push(Path::new(dir).join(LOG_FILE).display().to_string());
     }
-    logging::install(&logging::Settings {
-        level: startup.log_level,
-        format: if startup.logs_json { Format::Json } else { Format::Console },
-        outputs,
-        rotation: Some(LogRotation::by_size(startup.log_file_bytes_max, startup.log_files_max)),
-    })
+    logging::install(&config.log_settings())
 }
 
-fn run(startup: &mut EventStoreStartup) -> anyhow::Result<ExitCode> {
-    if let Err(error) = install_log(startup) {
-        eprintln!("quorate eventstore: {}", print::error_chain(&error));
-        return Ok(ExitCode::FAILURE);
-    }
-    startup.settings.traces =
-        quorate_server::settings::traces::from_environment().map_err(anyhow::Error::msg)?;
-    for Notice { severity, text } in &startup.notices {
-        match severity {
-            Severity::Info => info!("{text}"),
-            Severity::Warning => warn!("{text}"),
-        }
-    }
-    process::raise_open_file_limit();
-    memory::start_trimming();
-    process::runtime()?.block_on(serve(&startup.settings))
-}
-
-async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
-    let mut signals = StopSignals::install_for_server()?;
+async fn serve(config: &Config, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
+    let stop = Arc::new(Notify::new());
     let node = tokio::select! {
-        started = eventstore::start(settings) => started?,
+        started = quorate_config::launch(config, Mode::EventStore, &stop) => started?,
         signal = signals.next() => {
             info!("received {signal} before the node joined a cluster; exiting");
             // Nothing has been acknowledged yet, and the thread that contacts the other nodes cannot be
@@ -124,12 +129,12 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
         "node started"
     );
     let stopped = tokio::select! {
-        stopped = report_progress(&node, settings) => stopped,
+        stopped = report_progress(&node, config) => stopped,
         signal = signals.next() => {
             info!("received {signal}; stopping");
             return Ok(signals.stop_with(node.shutdown()).await);
         }
-        () = settings.stop.notified() => return Ok(signals.stop_with(node.shutdown()).await),
+        () = stop.notified() => return Ok(signals.stop_with(node.shutdown()).await),
     };
     signals.stop_with(node.shutdown()).await;
     if stopped.removed {
@@ -145,18 +150,10 @@ async fn serve(settings: &Settings) -> anyhow::Result<ExitCode> {
 }
 
 /// Logs readiness and leadership changes until the node stops on its own.
-async fn report_progress(node: &Server, settings: &Settings) -> quorate::MemberStopped {
-    if let Err(stopped) = node.ready().await {
-        return stopped;
-    }
-    // Clients are not served until the accounts needed to authenticate them exist.
-    let (handle, requires_auth) = (node.handle(), settings.accounts.is_some());
-    let mut visible = handle.visible();
-    while requires_auth && !handle.feed().auth_check().enabled {
-        tokio::select! {
-            Ok(()) = visible.changed() => {}
-            stopped = node.stopped() => return stopped,
-        }
+async fn report_progress(node: &Server, config: &Config) -> quorate::MemberStopped {
+    // Without Colonies, this fails only if the node has stopped.
+    if quorate_config::ready(config, node).await.is_err() {
+        return node.stopped().await;
     }
     info!("ready to serve client requests");
     process::notify_ready();

@@ -1,10 +1,13 @@
 //! `quorate server`: runs one member, configured by flags, environment variables or a file.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 
-use quorate::Server;
+use quorate::InitialState;
+use quorate::discovery::Discovery;
 use quorate_api_etcd3::settings::{self as flags, ParsedCommandLine, Settings};
 use quorate_command::{logging, print, process, version};
+use quorate_config::{Config, Mode, translate};
 use quorate_server::settings::Notice;
 use tracing::{error, info};
 
@@ -13,7 +16,8 @@ use crate::snet;
 /// Runs the command. `selection_notice` explains why this command was selected, if the binary's name decided
 /// it.
 pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode {
-    let flag_values = match flags::read(arguments) {
+    let (arguments, prints_config) = translate::take_print_flag(arguments);
+    let flag_values = match flags::read(&arguments) {
         Ok(ParsedCommandLine::Help) => return print::text(&flags::page()),
         Ok(ParsedCommandLine::Values(values)) => values,
         Err(error) => {
@@ -25,45 +29,62 @@ pub fn main(arguments: &[String], selection_notice: Option<Notice>) -> ExitCode 
         return print::line(&version::text());
     }
     if let Some(file) = snet::config_path(&flag_values) {
+        if prints_config {
+            eprintln!(
+                "quorate server: {} cannot translate the configuration of snet-daemon",
+                translate::PRINT_FLAG
+            );
+            return ExitCode::from(2);
+        }
         return snet::main(&file, &flag_values);
     }
-    let settings = match Settings::gather(flag_values, process::variables()) {
+    let variables = process::variables().filter(|(name, _)| !translate::is_shared_variable(name));
+    let settings = match Settings::gather(flag_values, variables) {
         Ok(settings) => settings,
         Err(error) => {
             eprintln!("quorate server: {error}\n{}", flags::USAGE_HINT);
             return ExitCode::FAILURE;
         }
     };
-    run(settings, selection_notice).unwrap_or_else(|error| {
+    let Settings { config, discovery, log, lock_memory, notices } = settings;
+    let mut native = translate::etcd3(config.clone(), log);
+    native.storage.lock_memory = lock_memory;
+    if prints_config && discovery.is_some() {
+        // The file has no discovery settings, so on an empty directory it would bootstrap a cluster of one.
+        native.cluster.state = InitialState::Existing;
+    }
+    let native = match translate::complete(native, "quorate server", prints_config) {
+        Ok(native) => native,
+        Err(status) => return status,
+    };
+    if let Err(error) = logging::install(&native.log_settings()) {
+        eprintln!("quorate server: {error}");
+        return ExitCode::FAILURE;
+    }
+    logging::log_notices(notices.iter().chain(&selection_notice));
+    run(native, discovery.map(|discovery| (discovery, config))).unwrap_or_else(|error| {
         error!(fatal = true, "the member is stopping: {}", print::error_chain(&error));
         ExitCode::FAILURE
     })
 }
 
-fn run(settings: Settings, selection_notice: Option<Notice>) -> anyhow::Result<ExitCode> {
-    if let Err(error) = logging::install(&settings.log) {
-        eprintln!("quorate server: {error}");
-        return Ok(ExitCode::FAILURE);
-    }
-    logging::log_notices(settings.notices.iter().chain(&selection_notice));
-    let name = settings.config.name().to_owned();
+/// Runs the member. `discovery` is the method that finds its cluster, with the settings that it completes.
+fn run(mut config: Config, discovery: Option<(Discovery, quorate::Config)>) -> anyhow::Result<ExitCode> {
     process::serve(async |signals| {
-        if settings.lock_memory {
-            process::lock_memory()?;
-        }
-        let config = match &settings.discovery {
-            None => settings.config,
-            Some(discovery) => tokio::select! {
-                discovered = discovery.complete(settings.config) => discovered?,
+        if let Some((discovery, settings)) = discovery {
+            let discovered = tokio::select! {
+                discovered = discovery.complete(settings) => discovered?,
                 signal = signals.next() => {
                     info!("received {signal} during discovery of the initial members; stopping");
                     return Ok(ExitCode::SUCCESS);
                 }
-            },
-        };
-        let server = Server::start(config)?;
+            };
+            let Config { cluster, peer, .. } = translate::etcd3(discovered, config.log_settings());
+            (config.cluster, config.peer) = (cluster, peer);
+        }
+        let server = quorate_config::launch(&config, Mode::Server, &Arc::default()).await?;
         info!(
-            name,
+            name = config.name,
             member = %server.member_id(),
             cluster = %server.cluster_id(),
             peers = ?server.peer_listen_addresses(),

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, Command};
 use quorate::{MemberStopped, Server};
 use quorate_command::process::{self, StopSignals};
 use quorate_command::{logging, print};
-use quorate_config::{Config, Problems, SettingHelp, Sources, all_settings};
+use quorate_config::{Config, Mode, Problems, SettingHelp, Sources, all_settings};
 use tokio::sync::Notify;
 use tracing::{error, info, warn};
 
@@ -147,12 +147,9 @@ fn in_native_terms(message: &str) -> String {
 }
 
 async fn serve(config: &Config, signals: &mut StopSignals) -> anyhow::Result<ExitCode> {
-    if config.storage.lock_memory {
-        process::lock_memory()?;
-    }
     let stop = Arc::new(Notify::new());
     let server = tokio::select! {
-        started = quorate_config::launch(config, &stop) => started?,
+        started = quorate_config::launch(config, Mode::Start, &stop) => started?,
         signal = signals.next() => {
             info!("received {signal} before the member had started; exiting");
             // Nothing has been acknowledged yet, and the thread that waits for the peers cannot be cancelled.

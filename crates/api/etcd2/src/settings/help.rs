@@ -12,6 +12,7 @@ Run one machine of a cluster, with the flags of etcd 0.4.
 
 Usage:
   quorate etcd2 [flags]
+  quorate etcd2 [flags] --print-config    print the equivalent file for 'quorate start'
 
 Example: a cluster of two
   quorate etcd2 -name machine1 -peer-addr 10.0.0.1:7001 -addr 10.0.0.1:4001 -data-dir machines/machine1

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_member::{MemberHandle, RunningMember};
 use quorate_net::listener::{Api, ApiSet, ListenConfig, RequestFilter};
 use quorate_net::traces::Tracer;
-use quorate_server::ports::{listen_config, ports};
+use quorate_server::ports::{listen_config, metrics_ports, ports};
 use quorate_server::server::ApiBinder;
 use quorate_server::validation;
 use quorate_tls::TlsAcceptor;
@@ -13,10 +13,6 @@ use quorate_tls::TlsAcceptor;
 use super::config::with_default_options;
 use super::validation::ValidatedConfig;
 use crate::{self as etcd3, Etcd3Api};
-
-/// The number of connections reserved for metrics and health ports when clients have exhausted the connection
-/// limit.
-const METRICS_RESERVED_CONNECTIONS: usize = 64;
 
 /// Creates the etcd v2 API for a member. The last arguments are the size of the watch history, if it is
 /// configured, and the quota in bytes.
@@ -48,10 +44,7 @@ pub(super) fn etcd_ports(
     config.ports.iter_mut().for_each(|port| port.request_filter = is_split.then_some(RequestFilter::Grpc));
     let mut http = ports(&validated.server.listen_http, tls, &clients);
     http.iter_mut().for_each(|port| port.request_filter = Some(RequestFilter::Web));
-    let mut metrics = ports(&validated.server.listen_metrics, tls, &monitoring);
-    for port in &mut metrics {
-        (port.reserved_connections, port.is_monitoring) = (METRICS_RESERVED_CONNECTIONS, true);
-    }
+    let metrics = metrics_ports(&validated.server, tls, &monitoring);
     config.ports.extend(http.into_iter().chain(metrics));
     config.ports.iter_mut().for_each(|port| port.web = Some(validated.config.clients.web.clone()));
     let validated = validated.clone();

@@ -16,6 +16,7 @@ Run one member of a cluster.
 Usage:
   quorate server [flags]
   quorate server --config-file quorate.yaml
+  quorate server [flags] --print-config    print the equivalent file for 'quorate start'
 
 Example: the first of three initial members
   quorate server --name m1 \\

@@ -597,16 +597,17 @@ pub fn port(
     .host_names(host_names)
 }
 
-/// Returns ports that serve the Event Store API at `urls`, and the legacy TCP protocol at `tcp_url`. The members
+/// Returns ports that serve the Event Store API at `urls`, and the legacy TCP protocol at `tcp_urls`. The members
 /// must advertise their URLs with [`quorate_server::advertised::api_attribute`].
 #[must_use]
-pub fn api_port(urls: Vec<String>, tcp_url: Option<String>, config: crate::Config) -> ApiPort {
+pub fn api_port(urls: Vec<String>, tcp_urls: Vec<String>, config: crate::Config) -> ApiPort {
     ApiPort::with_services("eventstore.listen", urls, move |handle, validated| {
-        let config = crate::Config { bodies: validated.bodies.clone(), ..config.clone() };
+        let data_dir = validated.config.member.data_dir.clone();
+        let config = crate::Config { bodies: validated.bodies.clone(), data_dir, ..config.clone() };
         let api = Arc::new(EventStore::new(handle.clone(), config));
         PortServices { protocol: Some(api.tcp()), api }
     })
-    .protocol_url(tcp_url)
+    .protocol_urls(tcp_urls)
 }
 
 #[cfg(test)]

@@ -167,7 +167,8 @@ pub fn page() -> String {
     let mut page = String::from(
         "Run one node for clients of Event Store and KurrentDB.\n\nUsage: quorate eventstore \
          [options]\n\nOptions can be flags, variables (EVENTSTORE_MEM_DB or KURRENTDB_MEM_DB) or YAML \
-         keys (MemDb: true).\n\n",
+         keys (MemDb: true).\n--print-config prints the equivalent file for 'quorate start' instead of \
+         starting.\n\n",
     );
     for row in OPTIONS.iter().filter(|row| row.support == OptionSupport::Supported) {
         let value = match row.kind {

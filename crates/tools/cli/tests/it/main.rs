@@ -24,6 +24,7 @@ mod random_calls;
 mod restore;
 mod snet;
 mod standbys;
+mod start;
 mod streams;
 mod tls;
 mod wall_clock;

@@ -236,8 +236,12 @@ fn next_steps(args: &InitArgs, plan: &ClusterPlan, members: &[&PlannedMember]) -
             "Add one member at a time to the cluster, unless you have added or replaced it already:\n",
         );
         for member in members {
-            let _ =
-                writeln!(text, "  quorate member add {} https://{}", member.name, plan.peer_address(member));
+            let _ = writeln!(
+                text,
+                "  quorate member add {} --peer-urls https://{}",
+                member.name,
+                plan.peer_address(member)
+            );
         }
         text.push('\n');
     }
