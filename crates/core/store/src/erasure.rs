@@ -27,10 +27,6 @@ use crate::{BodyLocation, CorruptRecord, FoldStep, Store, StoreError};
 pub struct ErasureProgress {
     /// The number that was passed to [`Store::begin_erasure`], or 0.
     pub number: u64,
-    /// The number of segments that existed when the erasure began.
-    pub segments: u64,
-    /// The number of those that have been found clean or have been rewritten.
-    pub segments_done: u64,
     /// The size of the removed records in the segments that are rewritten.
     pub freed_bytes: u64,
 }
@@ -101,7 +97,7 @@ impl Store {
     /// Requests that everything that has been removed from the tables so far be removed from the files. Numbers
     /// must increase. The request is forgotten when the store is closed or replaced by a snapshot.
     pub fn begin_erasure(&self, number: u64) {
-        *self.erasure_progress_mut() = ErasureProgress { number, ..ErasureProgress::default() };
+        *self.erasure_progress_mut() = ErasureProgress { number, freed_bytes: 0 };
     }
 
     /// Returns the number of the last erasure that the files of this store have been through, or 0.
@@ -180,14 +176,10 @@ impl Store {
 
     /// Directs new records to a new segment, and returns its number.
     fn seal_segments(&self) -> u32 {
-        let (end, segments) = {
-            let mut tables = self.write();
-            tables.tail = None;
-            tables.memtable.is_awaited = true;
-            (tables.next_segment_number, tables.segments.len() as u64)
-        };
-        self.erasure_progress_mut().segments = segments;
-        end
+        let mut tables = self.write();
+        tables.tail = None;
+        tables.memtable.is_awaited = true;
+        tables.next_segment_number
     }
 
     fn awaits_checkpoint(&self) -> bool {
@@ -198,16 +190,11 @@ impl Store {
     /// Works on the next segment. Only one is marked at a time, so that an erasure needs little free space.
     /// Returns `None` after the last one.
     fn sweep_segments(&self, sweep: &mut SegmentSweep) -> Result<Option<ErasureStep>, StoreError> {
-        let (next, remaining) = {
+        let next = {
             let tables = self.read();
-            let mut segments = tables.segments.range(sweep.segment..sweep.end).filter(|(_, s)| !s.vacated);
-            let next = segments.next().map(|(&number, segment)| (number, segment.clone()));
-            (next, segments.count() as u64)
+            let mut segments = tables.segments.range(sweep.segment..sweep.end);
+            segments.find(|(_, segment)| !segment.vacated).map(|(&number, segment)| (number, segment.clone()))
         };
-        {
-            let mut progress = self.erasure_progress_mut();
-            progress.segments_done = progress.segments.saturating_sub(remaining + u64::from(next.is_some()));
-        }
         let Some((number, segment)) = next else { return Ok(None) };
         if number != sweep.segment {
             *sweep = SegmentSweep::starting_at(number, sweep.end);

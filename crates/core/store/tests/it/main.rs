@@ -3,6 +3,7 @@
 mod corruption;
 mod crash;
 mod durability;
+mod erasing;
 mod fault_disk;
 mod full_disk;
 mod locking;
