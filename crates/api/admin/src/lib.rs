@@ -12,6 +12,7 @@ pub mod audit;
 pub mod backup;
 pub mod certificates;
 mod config;
+mod erasure;
 mod error;
 pub mod health;
 mod members;

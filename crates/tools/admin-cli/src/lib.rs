@@ -1,6 +1,6 @@
 //! Administrative commands of the `quorate` binary.
 //!
-//! [`status`], [`member`], [`users`], [`audit`] and [`cluster`] are clients of the admin API. [`doctor`] diagnoses
+//! [`status`], [`member`], [`users`], [`audit`], [`erase`] and [`cluster`] are clients of the admin API. [`doctor`] diagnoses
 //! a machine or a running cluster, and [`migrate`] imports the data of etcd, Colonies or Event Store.
 
 #![forbid(unsafe_code)]
@@ -8,6 +8,7 @@
 pub mod audit;
 pub mod cluster;
 pub mod doctor;
+pub mod erase;
 mod eventstore;
 pub mod member;
 pub mod migrate;

@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, Command, CommandFactory, Parser};
 use clap_complete::Shell;
-use quorate_admin_cli::{audit, cluster, doctor, member, migrate, status, users};
+use quorate_admin_cli::{audit, cluster, doctor, erase, member, migrate, status, users};
 use quorate_api_etcd2::settings as etcd2;
 use quorate_api_etcd3::settings::{self as flags, ValueKind};
 use quorate_backup::{backup, dump_log, restore};
@@ -119,6 +119,7 @@ fn tree() -> Command {
             as_subcommand(users::UserArgs::command(), "user"),
             as_subcommand(users::RoleArgs::command(), "role"),
             as_subcommand(users::AuthArgs::command(), "auth"),
+            as_subcommand(erase::EraseArgs::command(), "erase"),
             as_subcommand(audit::AuditArgs::command(), "audit"),
             as_subcommand(ctl::CtlArgs::command(), "ctl"),
             as_subcommand(contexts::ContextArgs::command(), "context"),

@@ -15,7 +15,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
-use quorate_admin_cli::{audit, cluster, doctor, member, migrate, status, users};
+use quorate_admin_cli::{audit, cluster, doctor, erase, member, migrate, status, users};
 use quorate_backup::{backup, dump_log, restore};
 use quorate_colonies_cli as colonies;
 use quorate_command::connection::contexts;
@@ -43,6 +43,7 @@ Commands:
   role         manage roles and their permissions
   auth         enable or disable authentication
   audit        show who changed members, users and settings, and who deleted what
+  erase        erase removed data from the files of all members
   ctl          read and write keys, hold leases and locks; accepts etcdctl's commands
   context      save the endpoints and credentials of a cluster under a name
   stream       list, append to, read, tail and delete event streams
@@ -116,6 +117,7 @@ fn run(command: &str, rest: &[String]) -> ExitCode {
         "user" => users::user_main(rest),
         "role" => users::role_main(rest),
         "auth" => users::auth_main(rest),
+        "erase" => erase::main(rest),
         "audit" => audit::main(rest),
         "ctl" => ctl::main(rest),
         "context" => contexts::main(rest),
@@ -149,7 +151,7 @@ fn help(topics: &[String]) -> ExitCode {
         Some("balsa") => print::text(balsa::USAGE),
         Some("eventstore") => print::text(&quorate_api_eventstore::settings::page()),
         Some("dev") => print::text(dev::USAGE),
-        Some(command @ ("status" | "member" | "user" | "role" | "auth" | "audit")) => {
+        Some(command @ ("status" | "member" | "user" | "role" | "auth" | "audit" | "erase")) => {
             run(command, &[&topics[1..], &["--help".to_owned()]].concat())
         }
         Some(

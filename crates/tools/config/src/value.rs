@@ -187,12 +187,7 @@ impl Value for Duration {
     }
 
     fn read(input: Input<'_>) -> Result<Self, String> {
-        input.parse("a duration with a unit, such as \"500ms\", \"10s\", \"1h30m\" or \"7d\"", |text| {
-            match text.strip_suffix('d') {
-                Some(days) => Some(Self::from_secs(u64::from(days.parse::<u16>().ok()?) * 86_400)),
-                None => go_values::duration(text).ok()?.try_into().ok().map(Self::from_nanos),
-            }
-        })
+        input.parse("a duration with a unit, such as \"500ms\", \"10s\", \"1h30m\" or \"7d\"", go_values::duration_or_days)
     }
 
     fn write(&self) -> Option<Toml> {

@@ -6,6 +6,7 @@
 
 mod accounts;
 mod cluster;
+mod erasure;
 mod error;
 
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,7 @@ pub use cluster::{
     Alarm, AuditPage, AuditRecord, ClusterStatus, MemberReport, MemberState, MemberStatus, MembershipChange,
     Mode, NewMember,
 };
+pub use erasure::{ErasureState, ErasureStatus, MemberErasureStatus};
 pub use error::{AdminError, ErrorBody, ErrorCode};
 
 /// The prefix of all paths of the admin API.

@@ -4,12 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_server::settings::go_values;
 use tracing::level_filters::LevelFilter;
 
 use super::security::SecurityMode;
 use super::values::OptionValues;
 use super::{EventStoreStartup, flag_name, normalize_name};
-use crate::ProjectionsConfig;
+use crate::{ProjectionsConfig, ScavengeConfig};
 use crate::server::{ClientOptions, GossipSeeds, KeepAlive, NetworkAddress, Settings};
 
 const TCP_PORT_DEFAULT: u16 = 1113;
@@ -43,6 +44,22 @@ impl OptionValues {
             })),
             other => Err(format!("--run-projections: {other:?} is not All, System or None")),
         }
+    }
+
+    fn scavenge(&self) -> Result<ScavengeConfig, String> {
+        let text = self.text("ScavengeGracePeriod");
+        let period = go_values::duration_or_days(text).filter(|period| !period.is_zero()).ok_or_else(|| {
+            format!(
+                "--scavenge-grace-period: {text:?} is not a duration above zero, such as 7d or 12h; \
+                 --auto-scavenge=false turns automatic scavenges off"
+            )
+        })?;
+        let days = self.number::<u16>("ScavengeHistoryMaxAge")?.filter(|days| *days > 0);
+        let days = days.ok_or("--scavenge-history-max-age must be at least 1")?;
+        Ok(ScavengeConfig {
+            grace_period: self.bool("AutoScavenge").then_some(period),
+            history_max_age: Duration::from_secs(u64::from(days) * 86_400),
+        })
     }
 
     fn log_level(&self) -> Result<LevelFilter, String> {
@@ -248,7 +265,7 @@ impl OptionValues {
             accounts: self.accounts(mode),
             anonymous_streams: self.bool("AllowAnonymousStreamAccess"),
             projections: self.projections()?,
-            scavenge: crate::ScavengeConfig::default(),
+            scavenge: self.scavenge()?,
             stop: Arc::default(),
             traces: None,
         };

@@ -71,7 +71,7 @@ const NO_ARCHIVE: &str = "Quorate does not archive chunks; use 'quorate backup',
 const BUILT_IN_USERS: &str = "only the cluster's built-in users and stream ACLs are supported";
 const AUTO_SIZED: &str = "memory and threads are sized automatically";
 const USES_RAFT: &str = "elections and replication use Raft, which has its own timing";
-const NO_SCAVENGING: &str = "no scavenging is needed";
+const NO_CHUNKS: &str = "a scavenge in Quorate has no chunks or databases of its own to tune";
 
 pub(super) static OPTIONS: &[OptionSpec] = &[
     supported(&["Config"], ValueKind::Text, "", "YAML file with additional options"),
@@ -210,6 +210,20 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "0",
         "Leader election priority. The available node with the highest priority leads",
     ),
+    supported(
+        &["AutoScavenge", "AutoScavenge:Enabled"],
+        ValueKind::Bool,
+        "true",
+        "Scavenge deleted, truncated and expired events after the grace period. If false, they stay until an \
+         operator starts a scavenge",
+    ),
+    supported(
+        &["ScavengeGracePeriod"],
+        ValueKind::Text,
+        "7d",
+        "How long such events stay in $all and can be restored, such as 30d or 12h",
+    ),
+    supported(&["ScavengeHistoryMaxAge"], ValueKind::Number, "30", "Days for which $scavenges keeps the history"),
     supported(
         &["ForceNewCluster"],
         ValueKind::Bool,
@@ -637,16 +651,15 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         ValueKind::Bool,
         "it does not apply to Quorate",
     ),
-    ignored(&["DisableScavengeMerging", "AlwaysKeepScavenged"], ValueKind::Bool, NO_SCAVENGING),
+    ignored(&["DisableScavengeMerging", "AlwaysKeepScavenged"], ValueKind::Bool, NO_CHUNKS),
     ignored(
         &[
-            "ScavengeHistoryMaxAge",
             "ScavengeBackendPageSize",
             "ScavengeBackendCacheSize",
             "ScavengeHashUsersCacheCapacity",
         ],
         ValueKind::Number,
-        NO_SCAVENGING,
+        NO_CHUNKS,
     ),
     ignored(&["UnsafeIgnoreHardDelete"], ValueKind::Bool, "a tombstoned stream can never be created again"),
     ignored(&["Index"], ValueKind::Text, "the index is stored in the data directory"),

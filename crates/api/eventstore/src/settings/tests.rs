@@ -55,9 +55,20 @@ fn newer_names_variables_and_files_are_equivalent() {
 }
 
 #[test]
+fn scavenge_options_are_read() {
+    let scavenge = |line, variables| started(line, variables, None).settings.scavenge;
+    assert_eq!(scavenge("", &[]), crate::ScavengeConfig::default());
+    let changed = scavenge("--scavenge-grace-period 1h --scavenge-history-max-age 1", &[]);
+    assert_eq!((changed.grace_period, changed.history_max_age.as_secs()), (Some(Duration::from_secs(3600)), 86_400));
+    assert_eq!(scavenge("--auto-scavenge=false", &[]).grace_period, None);
+    assert_eq!(scavenge("", &[("KURRENTDB_AUTO_SCAVENGE__ENABLED", "false")]).grace_period, None);
+}
+
+#[test]
 fn invalid_option_error_names_the_option() {
     for (line, expected) in [
         ("--fly", "unknown options: --fly"),
+        ("--scavenge-grace-period 0", "--scavenge-grace-period: \"0\" is not a duration"),
         ("--ext-http-port x", "--ext-http-port: \"x\" is not a number"),
         ("--ext-http-port 70000", "--ext-http-port: 70000 is too large"),
         ("--cluster-size 3", "a cluster of 3 nodes needs --gossip-seed"),

@@ -66,6 +66,15 @@ pub fn go_nanoseconds(mut rest: &str) -> Option<f64> {
     }
 }
 
+/// Parses a number of days such as `7d`, or a [`duration`] that is not negative.
+#[must_use]
+pub fn duration_or_days(text: &str) -> Option<std::time::Duration> {
+    match text.strip_suffix('d') {
+        Some(days) => Some(std::time::Duration::from_secs(u64::from(days.parse::<u16>().ok()?) * 86_400)),
+        None => duration(text).ok()?.try_into().ok().map(std::time::Duration::from_nanos),
+    }
+}
+
 /// Parses a duration such as `300ms`, `1.5h` or `2h45m` into nanoseconds.
 pub fn duration(text: &str) -> Result<i64, String> {
     let (sign, rest) = match text.strip_prefix('-') {

@@ -11,6 +11,7 @@ mod corrupt_disk;
 mod ctl;
 mod deployments;
 mod doctor;
+mod erasure;
 mod etcd2;
 mod format_versions;
 mod full_disk;
