@@ -232,7 +232,7 @@ impl AdminHandler {
             }
             ("PUT", ["auth"]) => json_response(&state.set_auth(&caller, parse(body)?).await?),
             ("POST", ["erasures"]) => json_response(&state.request_erasure(&caller).await?),
-            ("GET", ["erasures", number]) => json_response(&state.erasure_status(number)?),
+            ("GET", ["erasures", number]) => json_response(&state.erasure_status(number).await?),
             ("GET", ["audit"]) => json_response(&self.audit_page(head).await?),
             ("POST", ["backup"]) => Arc::clone(state).backup(&caller, self.stopping.clone()).await?,
             ("POST", ["skip-entry"]) => self.skip_entry(head, &caller).await?,

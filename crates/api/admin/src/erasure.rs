@@ -17,12 +17,19 @@ impl AdminState {
     }
 
     /// Returns the state of the erasure with this number, or of the `latest`.
-    pub(crate) fn erasure_status(&self, number: &str) -> Result<ErasureStatus, AdminError> {
-        let latest = self.handle.try_read_tables(|tables| erasure::state(tables).requested).ok_or_else(tables_locked)?;
+    pub(crate) async fn erasure_status(&self, number: &str) -> Result<ErasureStatus, AdminError> {
+        let latest = self
+            .handle
+            .try_read_tables(|tables| erasure::state(tables).requested)
+            .await
+            .ok_or_else(tables_locked)?;
         match number.parse() {
             Ok(number) if (1..=latest).contains(&number) => Ok(self.status_of_erasure(number)),
             _ if number == "latest" => Ok(self.status_of_erasure(latest)),
-            _ => Err(ErrorCode::NotFound.error(format!("there is no erasure {number:?}; the latest is {latest}"))),
+            _ => {
+                Err(ErrorCode::NotFound
+                    .error(format!("there is no erasure {number:?}; the latest is {latest}")))
+            }
         }
     }
 

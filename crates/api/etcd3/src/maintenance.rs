@@ -68,7 +68,9 @@ impl CallContext<'_> {
     /// members that are reachable; the others follow when they return.
     pub(super) async fn defragment(&self, _request: &pb::DefragmentRequest) -> Result<UnaryResponse, Status> {
         let erasure = async {
-            let number = self.handle().request_erasure().await?;
+            let record =
+                quorate_net::audit::change("etcd3", self.user_name().as_deref(), "data.erase", String::new());
+            let number = record.finish(self.handle().request_erasure().await)?;
             self.handle().wait_for_erasure(number).await
         };
         for member in self.shared.metrics.requests.measure_defragment(erasure).await? {

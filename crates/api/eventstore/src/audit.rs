@@ -2,12 +2,13 @@
 //! persistent subscriptions. Metadata is included because it sets a stream's ACL and can delete its events.
 
 use quorate_models::streams::subscriptions::{SubscriptionCommand, SubscriptionName, SubscriptionResult};
-use quorate_models::streams::{Command, StreamsResult};
+use quorate_models::streams::{Command, ScavengeCommand, ScavengeResult, StreamsResult};
 use quorate_net::audit::{self, AuditGuard, quoted};
 use quorate_net::grpc::Code;
 
 use super::CallContext;
 use super::error::EventStoreError;
+use super::record::id_text;
 
 const API: &str = "eventstore";
 
@@ -52,6 +53,12 @@ impl CallContext {
             Command::Subscription(SubscriptionCommand::Delete { subscription }) => {
                 self.audit_change("subscription.delete", describe(subscription))
             }
+            Command::Scavenge(ScavengeCommand::Start { request, .. }) => {
+                self.audit_change("scavenge.start", id_text(&request.id))
+            }
+            Command::Scavenge(ScavengeCommand::Stop { id }) => {
+                self.audit_change("scavenge.stop", id_text(id))
+            }
             _ => return None,
         }))
     }
@@ -83,9 +90,11 @@ pub(super) fn finish_command(
 ) {
     let Some(record) = record else { return };
     match result {
-        Ok(StreamsResult::Done { .. } | StreamsResult::Subscription(SubscriptionResult::Done)) => {
-            record.done()
-        }
+        Ok(
+            StreamsResult::Done { .. }
+            | StreamsResult::Scavenge(ScavengeResult::Applied { .. })
+            | StreamsResult::Subscription(SubscriptionResult::Done),
+        ) => record.done(),
         Ok(_) => record.discard(),
         Err(error) => fail(*record, error),
     }

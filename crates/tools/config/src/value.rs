@@ -187,7 +187,10 @@ impl Value for Duration {
     }
 
     fn read(input: Input<'_>) -> Result<Self, String> {
-        input.parse("a duration with a unit, such as \"500ms\", \"10s\", \"1h30m\" or \"7d\"", go_values::duration_or_days)
+        input.parse(
+            "a duration with a unit, such as \"500ms\", \"10s\", \"1h30m\" or \"7d\"",
+            go_values::duration_or_days,
+        )
     }
 
     fn write(&self) -> Option<Toml> {

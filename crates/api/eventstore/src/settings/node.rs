@@ -10,8 +10,8 @@ use tracing::level_filters::LevelFilter;
 use super::security::SecurityMode;
 use super::values::OptionValues;
 use super::{EventStoreStartup, flag_name, normalize_name};
-use crate::{ProjectionsConfig, ScavengeConfig};
 use crate::server::{ClientOptions, GossipSeeds, KeepAlive, NetworkAddress, Settings};
+use crate::{ProjectionsConfig, ScavengeConfig};
 
 const TCP_PORT_DEFAULT: u16 = 1113;
 /// The port on which the nodes of a version 5 cluster gossip by default.
@@ -48,12 +48,13 @@ impl OptionValues {
 
     fn scavenge(&self) -> Result<ScavengeConfig, String> {
         let text = self.text("ScavengeGracePeriod");
-        let period = go_values::duration_or_days(text).filter(|period| !period.is_zero()).ok_or_else(|| {
-            format!(
-                "--scavenge-grace-period: {text:?} is not a duration above zero, such as 7d or 12h; \
+        let period =
+            go_values::duration_or_days(text).filter(|period| !period.is_zero()).ok_or_else(|| {
+                format!(
+                    "--scavenge-grace-period: {text:?} is not a duration above zero, such as 7d or 12h; \
                  --auto-scavenge=false turns automatic scavenges off"
-            )
-        })?;
+                )
+            })?;
         let days = self.number::<u16>("ScavengeHistoryMaxAge")?.filter(|days| *days > 0);
         let days = days.ok_or("--scavenge-history-max-age must be at least 1")?;
         Ok(ScavengeConfig {

@@ -223,7 +223,12 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
         "7d",
         "How long such events stay in $all and can be restored, such as 30d or 12h",
     ),
-    supported(&["ScavengeHistoryMaxAge"], ValueKind::Number, "30", "Days for which $scavenges keeps the history"),
+    supported(
+        &["ScavengeHistoryMaxAge"],
+        ValueKind::Number,
+        "30",
+        "Days for which $scavenges keeps the history",
+    ),
     supported(
         &["ForceNewCluster"],
         ValueKind::Bool,
@@ -653,11 +658,7 @@ pub(super) static OPTIONS: &[OptionSpec] = &[
     ),
     ignored(&["DisableScavengeMerging", "AlwaysKeepScavenged"], ValueKind::Bool, NO_CHUNKS),
     ignored(
-        &[
-            "ScavengeBackendPageSize",
-            "ScavengeBackendCacheSize",
-            "ScavengeHashUsersCacheCapacity",
-        ],
+        &["ScavengeBackendPageSize", "ScavengeBackendCacheSize", "ScavengeHashUsersCacheCapacity"],
         ValueKind::Number,
         NO_CHUNKS,
     ),

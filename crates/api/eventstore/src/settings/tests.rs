@@ -59,7 +59,10 @@ fn scavenge_options_are_read() {
     let scavenge = |line, variables| started(line, variables, None).settings.scavenge;
     assert_eq!(scavenge("", &[]), crate::ScavengeConfig::default());
     let changed = scavenge("--scavenge-grace-period 1h --scavenge-history-max-age 1", &[]);
-    assert_eq!((changed.grace_period, changed.history_max_age.as_secs()), (Some(Duration::from_secs(3600)), 86_400));
+    assert_eq!(
+        (changed.grace_period, changed.history_max_age.as_secs()),
+        (Some(Duration::from_secs(3600)), 86_400)
+    );
     assert_eq!(scavenge("--auto-scavenge=false", &[]).grace_period, None);
     assert_eq!(scavenge("", &[("KURRENTDB_AUTO_SCAVENGE__ENABLED", "false")]).grace_period, None);
 }

@@ -24,7 +24,8 @@ fn store_with_removed_secrets(disk: &MemoryDisk) -> PagedFixture {
     let mut fixture = PagedFixture::create(Arc::new(disk.clone()), config());
     let secret_key = [&100u64.to_be_bytes()[..], SECRETS[0]].concat();
     for n in 0..600u64 {
-        let (row, body) = if n == 300 { (SECRETS[1], SECRETS[2].to_vec()) } else { (&b"row"[..], body(n, 300)) };
+        let (row, body) =
+            if n == 300 { (SECRETS[1], SECRETS[2].to_vec()) } else { (&b"row"[..], body(n, 300)) };
         fixture.put(&n.to_be_bytes(), row, Some(&body));
     }
     fixture.put(&secret_key, b"row", None);

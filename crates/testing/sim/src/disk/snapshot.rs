@@ -21,7 +21,14 @@ impl DiskSnapshot {
         let contains = |image: &FileImage| {
             let mut contents = vec![0; image.len() as usize];
             image.read(&mut contents, 0);
-            memchr::memmem::find(&contents, bytes).is_some()
+            // This uses the standard library's search, which is optimised even in a debug build.
+            let mut rest = &contents[..];
+            while std::io::BufRead::skip_until(&mut rest, bytes[0]).is_ok_and(|skipped| skipped > 0) {
+                if rest.starts_with(&bytes[1..]) {
+                    return true;
+                }
+            }
+            false
         };
         self.tree
             .names

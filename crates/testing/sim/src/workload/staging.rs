@@ -114,7 +114,10 @@ impl StagingWorkload {
     /// lost although it had to take effect.
     #[must_use]
     pub fn on_result(&mut self, reply: &StagedResult, index: LogIndex, now: u64) -> bool {
-        let Some(in_progress) = &mut self.in_progress else { return false };
+        let Some(in_progress) = &mut self.in_progress else {
+            // A script sends its chunks by itself.
+            return matches!(reply, StagedResult::Begun | StagedResult::Stored);
+        };
         match reply {
             StagedResult::Begun if !in_progress.abandons_reservation => in_progress.blob = Some(index),
             StagedResult::Stored => {

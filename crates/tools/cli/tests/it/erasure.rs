@@ -64,7 +64,8 @@ fn each_api_erases_what_it_has_removed() {
     assert_ne!(files_with(&data, "secret-event"), "", "only a scavenge removes events");
     assert_eq!(curl(&["-XPOST", &format!("http://{events}/admin/scavenge")]).0, 200);
     let page = |path: &str| http_get(&events, path).map(|(_, page)| page).unwrap_or_default();
-    wait_until("the scavenge succeeds", || page("/admin/scavenge/last").contains("Success")).expect("it does");
+    wait_until("the scavenge succeeds", || page("/admin/scavenge/last").contains("Success"))
+        .expect("it does");
     assert_eq!(files_with(&data, "secret-event"), "");
     assert_ne!(files_with(&data, "kept-event"), "");
 }
@@ -79,7 +80,8 @@ fn member_that_was_down_erases_when_it_returns() {
     let data_dir = cluster.members[leader].data_dir.clone();
     wait_until("the value is on disk", || !files_with(&data_dir, "secret-value").is_empty()).expect("it is");
     cluster.members[leader].kill();
-    let has_leader = || quorate(&["ctl", "--endpoints", &endpoint, "put", "other", "v"], &[]).status.success();
+    let has_leader =
+        || quorate(&["ctl", "--endpoints", &endpoint, "put", "other", "v"], &[]).status.success();
     wait_until("there is a new leader", has_leader).expect("there is");
 
     delete_and_compact(&endpoint, "key");
