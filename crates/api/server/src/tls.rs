@@ -98,7 +98,7 @@ impl PortConfig {
 /// Checks that peers with `https://` URLs can be verified, which is required to connect to them.
 pub fn check_peers_verifiable(settings: &TlsSettings, peer_urls: &[&Url]) -> Result<(), ConfigError> {
     match peer_urls.iter().find(|url| url.is_tls()) {
-        Some(url) if settings.trusted_ca_file.is_none() && !settings.is_self_signed() => {
+        Some(url) if settings.server_cas().is_none() && !settings.is_self_signed() => {
             Err(ConfigError::NoPeerCa { url: url.to_string() })
         }
         _ => Ok(()),
@@ -171,7 +171,7 @@ pub fn peer_tls(validated: &ValidatedConfig) -> Result<PeerTls, TlsError> {
         (None, true) => return Err(missing_certificate(PortKind::Peer)),
         (_, false) => None,
     };
-    let can_verify = settings.trusted_ca_file.is_some() || settings.is_self_signed();
+    let can_verify = settings.server_cas().is_some() || settings.is_self_signed();
     let connector = match can_verify {
         true => Some(Arc::new(TlsConnector::new(PortKind::Peer, settings, identity.as_ref(), &[])?)),
         false => None,

@@ -103,6 +103,9 @@ pub struct Config {
     /// Whether the operator has explicitly asked for a single-member cluster. A data directory from a larger
     /// cluster then becomes a new cluster with new IDs.
     pub standalone: bool,
+    /// Whether `advertise_peer_urls` is only a default for the first start. A member that has data under the same
+    /// name then keeps the peer URLs in its member list, instead of moving to these.
+    pub keeps_stored_peer_urls: bool,
     pub initial_state: InitialState,
     /// The policy for which members this member helps to admit, and whose offers to join another cluster it
     /// accepts.
@@ -176,6 +179,7 @@ impl Config {
             cluster_size: None,
             is_named_after_address: false,
             standalone: false,
+            keeps_stored_peer_urls: false,
             initial_state: InitialState::New,
             join_policy: JoinPolicy::AddedOnly,
             join: None,

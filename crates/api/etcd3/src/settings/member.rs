@@ -179,6 +179,8 @@ fn config(values: &FlagValues) -> Result<Config, SettingsError> {
         return Err(SettingsError::NotAdvertised);
     }
     config = config.advertise_client_urls(values.list("advertise-client-urls"));
+    // Installers such as Talos and Kolla pass the flags that begin with `initial-` only on the first start.
+    config.base.member.keeps_stored_peer_urls = !values.is_set("initial-advertise-peer-urls");
     if values.text("initial-cluster-state") == "existing" {
         config = config.initial_state(InitialState::Existing);
     }
@@ -237,6 +239,8 @@ fn tls_settings(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsErr
         client_cert_file: path("client-cert-file").filter(|_| is_peer),
         client_key_file: path("client-key-file").filter(|_| is_peer),
         trusted_ca_file: path("trusted-ca-file"),
+        // Without a CA of its own, etcd verifies the peers that it connects to against the system's.
+        server_ca_file: quorate_http::system_cas().ok().filter(|_| is_peer && path("cert-file").is_some()),
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
         auto_tls: values.bool(&format!("{prefix}auto-tls")),
         allowed_common_names: if is_peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },

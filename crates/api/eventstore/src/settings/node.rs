@@ -160,7 +160,10 @@ impl OptionValues {
             return Ok(None);
         }
         let is_enabled = self.bool("EnableExternalTcp") || mode == SecurityMode::Version5;
-        Ok(self.number("ExtTcpPort")?.or(is_enabled.then_some(TCP_PORT_DEFAULT)))
+        let port = self.number("ExtTcpPort")?.or(is_enabled.then_some(TCP_PORT_DEFAULT));
+        // Later versions ignore the port unless the protocol is enabled, so it may have been set carelessly.
+        let is_taken = [self.port("ExtHttpPort")?, self.port("IntTcpPort")?].contains(&port);
+        Ok(port.filter(|_| is_enabled || !is_taken))
     }
 
     fn client_options(&self, mode: SecurityMode) -> Result<ClientOptions, String> {

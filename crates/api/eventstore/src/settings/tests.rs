@@ -172,6 +172,7 @@ fn tcp_port_and_keep_alive_follow_their_options() {
         ("--insecure", None),
         ("--insecure --enable-external-tcp", Some(1113)),
         ("--insecure --ext-tcp-port 5 --enable-external-tcp false", None),
+        ("--insecure --ext-tcp-port 2113", None),
         ("--ext-http-port 1", Some(1113)),
     ] {
         assert_eq!(started(line, &[], None).settings.tcp_port, port, "{line}");

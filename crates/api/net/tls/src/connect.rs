@@ -47,15 +47,11 @@ impl TlsConnector {
         let client_identity = settings.client_identity(port).or_else(|| identity.cloned());
         let mut files = client_identity.as_ref().map(TlsIdentity::paths).unwrap_or_default();
         if !settings.is_self_signed() {
-            files.extend(settings.trusted_ca_file.clone());
+            files.extend(settings.server_cas().cloned());
             files.extend(settings.crl_file.clone());
         }
         let error_context = HandshakeErrorContext {
-            ca_file: settings
-                .trusted_ca_file
-                .as_ref()
-                .map(|path| path.display().to_string())
-                .unwrap_or_default(),
+            ca_file: settings.server_cas().map(|path| path.display().to_string()).unwrap_or_default(),
             own_certificate: client_identity.as_ref().map(TlsIdentity::display_name).unwrap_or_default(),
             client_auth_setting: port.client_cert_auth_setting(),
         };
@@ -139,7 +135,7 @@ fn server_verifier(port: PortKind, settings: &TlsSettings) -> Result<Arc<dyn Ser
         return Ok(insecure_verifier());
     }
     let setting = port.setting("trusted-ca-file");
-    let Some(path) = &settings.trusted_ca_file else {
+    let Some(path) = settings.server_cas() else {
         return Err(TlsError::MissingCa {
             required_by: "connecting to an https:// URL".to_owned(),
             missing: setting,

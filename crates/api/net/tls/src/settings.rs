@@ -120,6 +120,8 @@ pub struct TlsSettings {
     /// The file or directory with the CA certificates against which the remote certificate is verified. As in
     /// etcd, setting it makes client certificates mandatory.
     pub trusted_ca_file: Option<PathBuf>,
+    /// The CAs against which only servers are verified, if `trusted_ca_file` is not set.
+    pub server_ca_file: Option<PathBuf>,
     /// Whether clients must present a certificate.
     pub client_cert_auth: bool,
     /// Whether clients may connect without a certificate after all. A certificate that is presented is still
@@ -162,6 +164,7 @@ impl Default for TlsSettings {
             client_cert_file: None,
             client_key_file: None,
             trusted_ca_file: None,
+            server_ca_file: None,
             client_cert_auth: false,
             client_cert_optional: false,
             auto_tls: false,
@@ -183,6 +186,12 @@ impl TlsSettings {
     #[must_use]
     pub fn has_certificate(&self) -> bool {
         self.cert_file.is_some() || self.auto_tls
+    }
+
+    /// Returns the CAs against which the servers of outgoing connections are verified.
+    #[must_use]
+    pub fn server_cas(&self) -> Option<&PathBuf> {
+        self.trusted_ca_file.as_ref().or(self.server_ca_file.as_ref())
     }
 
     /// Returns whether the certificate is generated at startup.

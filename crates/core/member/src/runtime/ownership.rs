@@ -37,6 +37,15 @@ pub(super) fn is_name_taken(config: &Config, identity: MemberIdentity, members: 
         && members.iter().any(|member| member.id != identity.member && member.name == config.name)
 }
 
+/// Replaces the default peer URLs with those in the member list. See [`Config::keeps_stored_peer_urls`].
+pub(super) fn adopt_stored_peer_urls(config: &mut Config, identity: MemberIdentity, members: &MemberList) {
+    let owner = members.get(identity.member).filter(|owner| owner.name == config.name);
+    let Some(owner) = owner.filter(|_| config.keeps_stored_peer_urls) else { return };
+    config.advertise_peer_urls.clone_from(&owner.peer_urls);
+    config.initial_cluster.retain(|(name, _)| *name != owner.name);
+    config.initial_cluster.extend(owner.peer_urls.iter().map(|url| (owner.name.clone(), url.clone())));
+}
+
 /// Rejects a data directory that is probably not this member's. `members` is its committed member list.
 pub(super) fn check_owner(
     config: &Config,

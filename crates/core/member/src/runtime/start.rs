@@ -29,7 +29,7 @@ use super::data_format::check_data_format;
 use super::dir_lock::lock_dir;
 use super::inbox::Inbox;
 use super::inline::{LogQueue, StageSlot};
-use super::ownership::check_owner;
+use super::ownership::{adopt_stored_peer_urls, check_owner};
 use super::pool::BlockingPool;
 use super::pressure::MemtablePressure;
 use super::restored::{FirstStart, RestoredDataError};
@@ -148,6 +148,10 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
     let disks = disks(&config)?;
     first_start.prepare(&config, &disks)?;
     if config.force_new_cluster {
+        if config.keeps_stored_peer_urls && holds_data(&config, &disks)? {
+            let (identity, members) = read_identity_and_members(&config, &disks)?;
+            adopt_stored_peer_urls(&mut config, identity, &members);
+        }
         check_majority_is_lost(&config, &disks)?;
     }
     if config.discard_data {
@@ -166,7 +170,7 @@ pub fn start(mut config: Config) -> Result<RunningMember, StartError> {
 }
 
 /// Opens the data and starts the threads.
-pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError> {
+pub fn start_with(mut resources: StartResources) -> Result<RunningMember, StartError> {
     let StartResources { config, disks, .. } = &resources;
     let clock = Clock::start();
     let feeds = ChangeFeeds::new(config.feed_bytes_max);
@@ -188,6 +192,8 @@ pub fn start_with(resources: StartResources) -> Result<RunningMember, StartError
     // reserves in the same file.
     let wal_disk = if Arc::ptr_eq(&disks.wal, &disks.data) { disk.clone() } else { timed(&disks.wal) };
     let mut stages = open(&wal_disk, &disk, open_config, bootstrap.as_ref(), feeds.clone(), clock.now())?;
+    adopt_stored_peer_urls(&mut resources.config, stages.identity, &stages.committed_members);
+    let config = &resources.config;
     check_owner(config, stages.identity, &stages.committed_members)?;
     copies::record_standalone(config);
     stages.log_loop.set_advertised_urls(config.advertise_peer_urls.clone());
