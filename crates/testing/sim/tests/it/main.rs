@@ -1,5 +1,6 @@
 //! Tests of the simulator itself: runs are deterministic, and known-good seeds report no violation.
 
+mod restore;
 mod scenarios;
 
 use quorate_sim::report::{RunOptions, RunOutcome, parse_regression_seeds, run_catching_panics};
