@@ -16,10 +16,10 @@ GENERATED = {
 }  # fmt: skip
 # Lists to which Colonies gives no order: they come from a Go map, or from SQL without ORDER BY.
 UNORDERED = re.compile(
-    r"get(colonies|executors|users|locations|functions|crons|generators|files|filelabels)"
+    r"get(colonies|executors|users|locations|functions|crons|generators|files|filelabels)|searchlogs"
     r"|.*/(attributes|children|nodes|edges|fileids)|getprocessgraphs?/processids"
 )
-NAME_FIELDS = ("name", "executorname", "funcname", "attributetype", "key", "source", "target")
+NAME_FIELDS = ("name", "executorname", "funcname", "attributetype", "key", "source", "target", "timestamp")
 MEASURED = re.compile(r"(min|max|avg)(wait|exec)time")
 TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
 ID = re.compile(r"[0-9a-f]{64}")

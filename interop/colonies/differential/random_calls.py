@@ -229,7 +229,8 @@ class RandomCalls(Colony):
         logs = self.ask_maybe("getlogs", count=count, since=since, latest=self.chance(30), **source)
         self.log_times += [log["timestamp"] for log in logs or []]
         text = self.pick(["", "one", "a_b", "a\\_b", "5%e", "%"])
-        self.ask_maybe("searchlogs", text=text, days=self.pick([1, 30, 31, 0]), count=self.count())
+        # Avoided: which matches a short list has is up to PostgreSQL.
+        self.ask_maybe("searchlogs", text=text, days=self.pick([1, 30, 31, 0]), count=self.pick([100, 100, 0, -1, 101]))
 
     @weight(3)
     def use_channel(self):

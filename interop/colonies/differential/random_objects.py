@@ -96,7 +96,8 @@ class RandomObjectCalls(RandomCalls):
             self.generators.append(added["generatorid"])
         named = {"generatorid": self.recent(self.generators)}
         before = self.call("getgenerator", **named)
-        if before and self.pair.call("packgenerator", self.user, **named, arg=self.pick(["", "x"])) is not None:
+        # Avoided: the order of different arguments is up to PostgreSQL.
+        if before and self.pair.call("packgenerator", self.user, **named, arg=before["name"][1:]) is not None:
             if before["queuesize"] + 1 == before["trigger"]:
                 last_run = lambda: self.pair.original.call("getgenerator", self.user, named).body["lastrun"]
                 wait_until("Colonies has run the generator", lambda: last_run() != before["lastrun"])
