@@ -627,7 +627,7 @@ impl Checker<'_> {
         let has_peers = config.cluster.members.len() > 1 || !self.bootstraps();
         if config.peer_inherits_tls()
             && settings.cert_file.is_some()
-            && settings.trusted_ca_file.is_none()
+            && settings.server_cas().is_none()
             && has_peers
         {
             let message = "members verify each other's certificates, which requires tls.ca_file";

@@ -124,6 +124,8 @@ sections! {
         strict_membership: bool = true,
         /// Run a cluster of one even on the data of a larger cluster, which then becomes a new cluster.
         standalone: bool,
+        /// After the first start, keep the peer address that the cluster has recorded instead of `peer.advertise`.
+        keep_peer_address: bool,
         /// The name changes with the address, as in Event Store, so it does not identify the data directory.
         name_follows_address: bool,
     }
@@ -147,6 +149,8 @@ sections! {
         key_password: Option<Secret>,
         /// The file or directory with the CA certificates that other certificates are verified against.
         ca_file: Option<PathBuf>,
+        /// For peers without `ca_file`: the CAs that verify only the members that this one connects to.
+        outgoing_ca_file: Option<PathBuf>,
         /// Whether clients must present a certificate. Defaults to `none`; peers always must.
         client_certificates: Option<ClientCertificates>,
         /// Authenticate a client as the user that the common name of its certificate names.

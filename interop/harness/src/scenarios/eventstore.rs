@@ -106,6 +106,7 @@ impl EventStoreCluster {
             .args(["--cluster-size=3", "--discover-via-dns=false", "--max-append-size=33554432"])
             .args(extra_args);
         command.arg(format!("--gossip-seed={}", seeds.join(",")));
+        command.args(self.certificates.is_none().then_some("--insecure"));
         for (flag, path) in self.certificates.iter().flat_map(Certificates::options) {
             command.arg(flag).arg(path);
         }

@@ -15,8 +15,9 @@ pub struct EnvVariableError {
     pub reason: String,
 }
 
-/// Variables that etcd recognizes but that do not correspond to flags.
-const NON_FLAG_VARIABLES: [&str; 2] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH"];
+/// Variables that etcd recognizes but that do not correspond to flags. Images use `ETCD_VERSION` to record
+/// what they have installed.
+const NON_FLAG_VARIABLES: [&str; 3] = ["ETCD_VERIFY", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERSION"];
 
 /// Flags whose values must never be logged.
 const SECRET_FLAGS: [&str; 2] = ["discovery-user", "discovery-password"];
@@ -47,7 +48,7 @@ pub fn apply(
         .collect();
     variables.sort();
     for (variable, text) in variables {
-        let Some(flag) = all().find(|flag| flag.variable() == variable) else {
+        let Some(flag) = all().find(|flag| flag.name != "version" && flag.variable() == variable) else {
             if NON_FLAG_VARIABLES.contains(&variable.as_str()) {
                 values.warn(format!("{variable} is accepted but ignored"));
             } else if !is_command_variable(&variable) {

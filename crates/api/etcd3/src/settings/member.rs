@@ -240,7 +240,9 @@ fn tls_settings(values: &FlagValues, prefix: &str) -> Result<TlsSettings, TlsErr
         client_key_file: path("client-key-file").filter(|_| is_peer),
         trusted_ca_file: path("trusted-ca-file"),
         // Without a CA of its own, etcd verifies the peers that it connects to against the system's.
-        server_ca_file: quorate_http::system_cas().ok().filter(|_| is_peer && path("cert-file").is_some()),
+        server_ca_file: quorate_http::system_cas()
+            .ok()
+            .filter(|_| is_peer && path("cert-file").is_some() && path("trusted-ca-file").is_none()),
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
         auto_tls: values.bool(&format!("{prefix}auto-tls")),
         allowed_common_names: if is_peer { values.list("peer-cert-allowed-cn") } else { Vec::new() },

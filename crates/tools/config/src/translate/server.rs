@@ -113,6 +113,7 @@ fn translate_member(member: quorate_member::Config, config: &mut Config) {
         force_new_cluster,
         is_named_after_address,
         standalone,
+        keeps_stored_peer_urls,
         // The server fills these in when it starts.
         listen_peer: _,
         peer_tls: _,
@@ -137,7 +138,7 @@ fn translate_member(member: quorate_member::Config, config: &mut Config) {
         Some(initial_cluster_token).filter(|token| !token.is_empty() && token != CLUSTER_TOKEN_DEFAULT);
     (cluster.state, cluster.admit) = (initial_state, join_policy);
     (cluster.max_learners, cluster.promote_learners) = (learners_max, promote_learners);
-    cluster.strict_membership = strict_membership;
+    (cluster.strict_membership, cluster.keep_peer_address) = (strict_membership, keeps_stored_peer_urls);
     (cluster.name_follows_address, cluster.standalone) = (is_named_after_address, standalone);
     // Only a machine of etcd 0.4 rejoins, and it creates its own request.
     if let Some(JoinConfig { peers, auto_promote, timeout, rejoin_if_removed: _ }) = join {
@@ -172,6 +173,7 @@ pub(super) fn translate_tls(settings: TlsSettings) -> Tls {
         client_cert_file,
         client_key_file,
         trusted_ca_file,
+        server_ca_file,
         client_cert_auth,
         client_cert_optional,
         auto_tls,
@@ -195,6 +197,7 @@ pub(super) fn translate_tls(settings: TlsSettings) -> Tls {
         accept_server_certificates: accepts_server_usage,
         client_certificates: trusted_ca_file.as_ref().map(|_| mode),
         ca_file: trusted_ca_file,
+        outgoing_ca_file: server_ca_file,
         certificate_users: client_cert_auth,
         allowed_common_names,
         allowed_hostnames,
