@@ -21,7 +21,7 @@ use crate::request::MembershipRejection;
 /// that lost it.
 pub const FRAME_BYTES_MAX: usize = COMMAND_BYTES_MAX + 16 * 1024 * 1024;
 /// The version of the peer protocol. A peer with a different version is rejected during the handshake.
-pub const PROTOCOL_VERSION: u16 = 3;
+pub const PROTOCOL_VERSION: u16 = 4;
 /// The size of the length, CRC, kind and group fields.
 pub const FRAME_HEADER_BYTES: usize = 4 + 4 + 1 + 1;
 /// The maximum amount of file data in one snapshot chunk.

@@ -22,7 +22,7 @@ pub(crate) const MANIFEST_NAME: &str = "manifest";
 pub(crate) const COPY_NAME: &str = "manifest.copy";
 const MANIFEST_MAGIC: &[u8; 8] = b"QUORMAN\0";
 /// The only format version that this code writes and reads. It also covers the layout of the rows.
-const MANIFEST_VERSION: u32 = 4;
+const MANIFEST_VERSION: u32 = 5;
 /// The size of the prefix: magic number, version, length of the remainder and checksum.
 const PREFIX_BYTES: usize = 8 + 4 + 4 + 4;
 /// The limit on the size of a manifest. It is ample, since a million segments already hold 64 TB.

@@ -23,7 +23,7 @@ pub const RECORD_ALIGN_BYTES: usize = 8;
 /// The offset of the position field within a record.
 pub const POSITION_OFFSET: usize = 24;
 /// The only format version that this code writes and reads. It also covers the meaning of the log entries.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 const MAGIC: [u8; 8] = *b"QRTEWAL\n";
 /// The CRC is in the first sector, so that a header is replaced atomically on disks that write sectors
