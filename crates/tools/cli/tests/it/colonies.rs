@@ -169,6 +169,8 @@ impl DevColony {
         let variables = vec![
             ("COLONIES_PRVKEY".to_owned(), key.reveal()),
             ("COLONIES_COLONY_NAME".to_owned(), "c".to_owned()),
+            ("COLONIES_SERVER_PORT".to_owned(), port.to_string()),
+            ("COLONIES_TLS".to_owned(), "false".to_owned()),
         ];
         let colony = Self { _dev: server, address: format!("127.0.0.1:{port}"), variables };
         let executor =
@@ -290,7 +292,8 @@ fn commands_ask_before_removing_and_print_what_scripts_expect() {
 #[test]
 fn command_over_the_work_budget_is_rejected_and_changes_nothing() {
     let (_guard, dir) = scratch();
-    let colony_env = DevColony::start_server(&dir, &[]);
+    // A debug build may need longer for the command than the default request timeout allows.
+    let colony_env = DevColony::start_server(&dir, &[("QUORATE_RAFT_ELECTION_TIMEOUT", "50s")]);
     // Each name takes three rows, so 170 such processes exceed the 500,000 rows that a command may write.
     let names: Vec<String> = (0..1000).map(|index| index.to_string()).collect();
     let conditions = json!({ "colonyname": "c", "cpu": "1m", "executornames": names });

@@ -48,6 +48,8 @@ impl<'a> Postgres<'a> {
     fn start(&mut self) -> anyhow::Result<()> {
         let mut command = self.program("postgres");
         command.args(["-p", &self.port, "-k", "", "-c", "dynamic_shared_memory_type=mmap"]);
+        // The original server may hold all of the default 100 connections.
+        command.args(["-c", "max_connections=200"]);
         self.process
             .insert(Process::start(&mut command, &self.dir.join("postgres.log"))?)
             .wait_for_output("ready to accept")
