@@ -132,6 +132,8 @@ class ServerPair:
             if reason:
                 self.tolerated[reason] += 1
             else:
+                if isinstance(original, list) and isinstance(ours, list):
+                    where += f" ({len(original)} and {len(ours)} items)"
                 self.problems.append(f"{where}: Colonies {str(original)[:300]!r}, Quorate {str(ours)[:300]!r}")
 
     def is_equivalent(self, where, original, ours, parent):

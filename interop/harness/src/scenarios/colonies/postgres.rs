@@ -231,7 +231,8 @@ pub fn differential(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     let variables = [
         ("COLONIES_ALLOW_EXECUTOR_REREGISTER", "true"),
         ("COLONIES_STALE_EXECUTOR_DURATION", "86400"),
-        ("COLONIES_GENERATOR_CHECKER_PERIOD", "100"),
+        // The original server runs a generator twice if a check takes longer than this.
+        ("COLONIES_GENERATOR_CHECKER_PERIOD", "2000"),
         ("TZ", "UTC"),
     ]
     .map(|(name, value)| (name, value.to_owned()));
