@@ -236,7 +236,9 @@ impl BalsaState {
         if endpoint.changes_cluster(&parameters) {
             self.reject_if_any_auth_enabled().await?;
         }
-        let response = self.dispatch(endpoint, &parameters, is_form, body).await;
+        let user = is_administrator.then(|| quorate_net::passwords::basic_auth(&head.headers)).flatten();
+        let dispatching = self.dispatch(endpoint, &parameters, is_form, body);
+        let response = quorate_net::audit::as_user(user.map(|(name, _)| name), dispatching).await;
         // Check again: authentication may have been enabled while the request ran, and the result could
         // reflect later state.
         self.authorize(is_administrator, &head.headers, &parameters)?;

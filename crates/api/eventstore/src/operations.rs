@@ -7,6 +7,7 @@ use ::http::{Method, Request, Response, StatusCode};
 use bytes::Bytes;
 use quorate_eventstore_wire::eventstore::Empty;
 use quorate_eventstore_wire::eventstore::operations::{SetNodePriorityReq, StopScavengeReq};
+use quorate_net::audit::quoted;
 use quorate_net::grpc::{self, Code};
 use quorate_net::listener::{Body, RequestBody, TEXT, not_allowed, reply};
 use quorate_replica::membership::MembershipRequest;
@@ -59,6 +60,11 @@ impl CallContext {
         messages: &mut RequestMessages,
     ) -> Result<Bytes, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        let record = self.audit_change("operation", quoted(method.as_bytes()));
+        super::audit::finish(record, self.run_operation(method, messages).await)
+    }
+
+    async fn run_operation(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
         match method {
             "StartScavenge" => {
                 return Ok(grpc::framed(&self.start_scavenge_call(read_unary(messages).await?).await?));
@@ -84,6 +90,21 @@ impl CallContext {
         request: &Request<RequestBody>,
     ) -> Result<Response<Body>, EventStoreError> {
         self.authorize(&OPERATOR_REQUIREMENTS).await?;
+        if request.method().is_safe() {
+            return self.run_admin_request(request).await;
+        }
+        let object = format!("{} {}", request.method(), quoted(request.uri().path().as_bytes()));
+        let record = self.audit_change("operation", object);
+        match self.run_admin_request(request).await {
+            Ok(page) => {
+                record.done_if(page.status().is_success());
+                Ok(page)
+            }
+            failed => super::audit::finish(record, failed),
+        }
+    }
+
+    async fn run_admin_request(&self, request: &Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match (request.method(), &parts[..]) {

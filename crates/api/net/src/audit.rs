@@ -80,6 +80,16 @@ impl AuditEvent {
 #[must_use]
 pub struct AuditGuard(Option<AuditEvent>);
 
+tokio::task_local! {
+    static USER: Option<String>;
+}
+
+/// Runs `request` with `user` as the user of the records that name none, for an API whose handlers do not know
+/// their caller.
+pub async fn as_user<F: Future>(user: Option<String>, request: F) -> F::Output {
+    USER.scope(user, request).await
+}
+
 /// Returns the address of the current request's client, or `None` outside a request.
 #[must_use]
 pub fn client_address() -> Option<RemoteAddress> {
@@ -133,7 +143,8 @@ impl AuditGuard {
         object: String,
     ) -> Self {
         let origin = current_connection().and_then(|connection| connection.origin.get().cloned());
-        let (time, user) = (SystemTime::now(), user.map(str::to_owned));
+        let user = user.map(str::to_owned).or_else(|| USER.try_with(Clone::clone).ok().flatten());
+        let time = SystemTime::now();
         Self(Some(AuditEvent { time, category, api, user, action, object, is_done: false, origin }))
     }
 
