@@ -70,6 +70,9 @@ function checkLength(length) {
 }
 
 export async function readBody(response) {
+  if (response.headers.has("content-length") && response.headers.get("content-length") <= RESPONSE_BYTES_MAX) {
+    return new Uint8Array(await response.arrayBuffer());
+  }
   const all = [];
   let length = 0;
   for await (const chunk of chunks(response.body)) {

@@ -13,6 +13,7 @@ const PAGE = 50;
 /** The limits on the leases that are searched for locks, and on the locks that are listed. Each takes a request. */
 const SEARCHED_MAX = 1000;
 const LOCKS_MAX = 200;
+const IN_FLIGHT_MAX = 200;
 
 const hex = (id) => BigInt(id).toString(16);
 export const leaseLink = (id) => html`<code>${anchor(hex(id), "leases", { id: hex(id) })}</code>`;
@@ -29,10 +30,10 @@ async function lock(prefix) {
   return kvs.map((holder) => ({ ...entry(holder), prefix, waiting: count - 1 }));
 }
 
-/** Like `Promise.all(items.map(get))`, with at most one page of requests in flight. */
+/** Like `Promise.all(items.map(get))`, with a limit on the requests in flight. */
 async function inBatches(items, get) {
   const results = [];
-  for (let start = 0; start < items.length; start += PAGE) results.push(...(await Promise.all(items.slice(start, start + PAGE).map(get))));
+  for (let start = 0; start < items.length; start += IN_FLIGHT_MAX) results.push(...(await Promise.all(items.slice(start, start + IN_FLIGHT_MAX).map(get))));
   return results;
 }
 
