@@ -15,6 +15,9 @@ use crate::pool::{ConnectionPool, PoolMember};
 /// The initial pause between two rounds through all members.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// A retry needs at least this fraction of the request timeout. With less, it would time out and turn a certain
+/// failure into an unknown outcome.
+const RETRY_TIME_DIVISOR: u32 = 10;
 
 /// The retry and leader requirements of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +59,7 @@ where
 {
     let timeout = pool.settings.request_timeout;
     let deadline = Instant::now() + timeout;
+    let last_retry_at = deadline - timeout / RETRY_TIME_DIVISOR;
     let mut backoff = Backoff::new();
     let mut last_error: Option<Error> = None;
     // Whether any attempt so far may have had an effect.
@@ -84,17 +88,21 @@ where
                     if error.kind() == ErrorKind::Unreachable
                         && last_error.is_some()
                         && Instant::now() >= deadline => {}
+                // A member that has no leader says more about the cause than one that is down.
+                Err(error)
+                    if error.kind() == ErrorKind::Unreachable
+                        && last_error.as_ref().is_some_and(|last| last.kind() == ErrorKind::NoLeader) => {}
                 Err(error) if error.is_member_specific() => last_error = Some(error),
                 Err(error) if policy == CallPolicy::Write => return Err(error),
                 Err(error) if error.is_transient() => last_error = Some(error),
                 Err(error) => return Err(error.with_outcome(outcome)),
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= last_retry_at {
                 break;
             }
         }
         let pause = backoff.next();
-        if Instant::now() + pause >= deadline {
+        if Instant::now() + pause >= last_retry_at {
             let error = last_error.unwrap_or_else(|| timed_out(timeout));
             return Err(error.with_outcome(outcome));
         }

@@ -257,7 +257,8 @@ fn a_member_is_replaced_in_one_step_and_diagnosis_needs_no_quorum() {
     );
     root.run("ctl endpoint status --command-timeout 60s");
     assert!(root.fails("user list --command-timeout 2s", ErrorCode::NoQuorum).contains("1 of 3 voters"));
-    assert!(root.fails("ctl get a", ErrorCode::NoQuorum).contains("no quorum"));
+    let with_dead_members = format!("ctl put a b --endpoints {}", cluster.endpoints());
+    assert!(root.fails(&with_dead_members, ErrorCode::NoQuorum).contains("no quorum"));
     anonymous.fails("status", ErrorCode::AuthenticationRequired);
     anonymous.with("QUORATE_USER", "root:wrong").fails("status", ErrorCode::AuthenticationFailed);
 }

@@ -5,11 +5,12 @@
 
 use hyper::Uri;
 use quorate::client::{Error, ErrorKind, Outcome};
-use quorate_admin_wire::{AdminError, ErrorCode};
+use quorate_admin_wire::{AdminError, ClusterStatus, ErrorCode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::ConnectionSettings;
+use crate::admin_client::AdminClient;
 
 const PORT_DEFAULT: u16 = 2379;
 const PROBE: &[u8] = b"GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
@@ -49,7 +50,7 @@ fn explain_tls_error(text: &str) -> Option<AdminError> {
     } else if text.contains("CertificateRequired") {
         (
             ErrorCode::ClientCertificateRequired,
-            "the server requires a client certificate; add --cert and --key",
+            "the server requires a client certificate; add --cert and --key, and check that this is not a peer port",
         )
     } else if ["Certificate", "UnknownCA", "AccessDenied", "DecryptError"]
         .iter()
@@ -104,6 +105,15 @@ impl ConnectionSettings {
         }
     }
 
+    /// Returns whether the member at `endpoint` reports that it has no quorum. A request that arrives before the
+    /// member has noticed that merely times out.
+    async fn lacks_quorum(&self, endpoint: Option<&str>) -> bool {
+        let Some(endpoint) = endpoint else { return false };
+        let client = AdminClient::new(self.clone()).only(endpoint);
+        let status = tokio::time::timeout(self.dial_timeout, client.get::<ClusterStatus>("status")).await;
+        status.is_ok_and(|status| status.is_ok_and(|status| !status.has_quorum))
+    }
+
     /// Returns the cause of an error of the etcd v3 client, with its code. Returns `None` if the error has no
     /// code and its own message is all that is known.
     pub async fn explain(&self, error: &Error) -> Option<AdminError> {
@@ -114,7 +124,11 @@ impl ConnectionSettings {
             return Some(diagnosis);
         }
         let no_quorum = "no quorum: the member cannot reach a majority of the voters; run 'quorate status'";
+        let is_timeout = matches!(error.kind(), ErrorKind::Timeout | ErrorKind::ClusterTimedOut);
+        let lacks_quorum = is_timeout && self.lacks_quorum(error.endpoint()).await;
         let (code, advice) = match error.kind() {
+            _ if lacks_quorum && error.outcome() == Outcome::Unknown => (ErrorCode::OutcomeUnknown, no_quorum),
+            _ if lacks_quorum => (ErrorCode::NoQuorum, no_quorum),
             ErrorKind::NoLeader => (ErrorCode::NoQuorum, no_quorum),
             ErrorKind::Unreachable => {
                 (ErrorCode::Unreachable, "check --endpoints, and that the member is running")
