@@ -64,7 +64,11 @@ impl CallContext {
         super::audit::finish(record, self.run_operation(method, messages).await)
     }
 
-    async fn run_operation(&self, method: &str, messages: &mut RequestMessages) -> Result<Bytes, EventStoreError> {
+    async fn run_operation(
+        &self,
+        method: &str,
+        messages: &mut RequestMessages,
+    ) -> Result<Bytes, EventStoreError> {
         match method {
             "StartScavenge" => {
                 return Ok(grpc::framed(&self.start_scavenge_call(read_unary(messages).await?).await?));
@@ -104,7 +108,10 @@ impl CallContext {
         }
     }
 
-    async fn run_admin_request(&self, request: &Request<RequestBody>) -> Result<Response<Body>, EventStoreError> {
+    async fn run_admin_request(
+        &self,
+        request: &Request<RequestBody>,
+    ) -> Result<Response<Body>, EventStoreError> {
         let parts = segments_after_first(request.uri().path());
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match (request.method(), &parts[..]) {

@@ -218,6 +218,10 @@ impl AdminClient {
                 .error(
                     "this port does not serve the admin API; name a client port of a running Quorate member",
                 )),
+            // For example, an Event Store node that is still looking for its cluster.
+            Err(_) if status == StatusCode::SERVICE_UNAVAILABLE => {
+                Err(AdminError { code: ErrorCode::Unavailable, ..response_error(status, &body) })
+            }
             Err(_) => Err(response_error(status, &body)),
         }
     }

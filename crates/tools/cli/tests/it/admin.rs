@@ -376,12 +376,19 @@ fn every_error_code_is_documented_with_its_exit_status() {
 #[test]
 fn a_native_member_has_a_dedicated_admin_port_and_joins_with_the_printed_command() {
     let ((_guard, dir), port) = (scratch(), free_ports(5));
-    let settings = |client: u16| format!("data_dir = 'data'\n[etcd3]\nlisten = '{client}'\n[peer]\nlisten = '{}'\n", client + 1);
+    let settings = |client: u16| {
+        format!("data_dir = 'data'\n[etcd3]\nlisten = '{client}'\n[peer]\nlisten = '{}'\n", client + 1)
+    };
     for (name, client) in [("first", port), ("second", port + 2)] {
         std::fs::create_dir(dir.join(name)).expect("the directory can be created");
-        std::fs::write(dir.join(name).join("quorate.toml"), settings(client)).expect("the file can be written");
+        std::fs::write(dir.join(name).join("quorate.toml"), settings(client))
+            .expect("the file can be written");
     }
-    let _first = start(&dir, "first", &format!("quorate start --config quorate.toml --name m1 --admin-listen {}", port + 4));
+    let _first = start(
+        &dir,
+        "first",
+        &format!("quorate start --config quorate.toml --name m1 --admin-listen {}", port + 4),
+    );
     let address = format!("127.0.0.1:{}", port + 4);
     let _second = check_mode(&Operator::at(&address), &dir, port, "m2", ("", ""));
     assert_eq!(http_get(&address, "/metrics").expect("the member responds").0, 200);

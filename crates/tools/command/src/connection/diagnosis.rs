@@ -127,7 +127,9 @@ impl ConnectionSettings {
         let is_timeout = matches!(error.kind(), ErrorKind::Timeout | ErrorKind::ClusterTimedOut);
         let lacks_quorum = is_timeout && self.lacks_quorum(error.endpoint()).await;
         let (code, advice) = match error.kind() {
-            _ if lacks_quorum && error.outcome() == Outcome::Unknown => (ErrorCode::OutcomeUnknown, no_quorum),
+            _ if lacks_quorum && error.outcome() == Outcome::Unknown => {
+                (ErrorCode::OutcomeUnknown, no_quorum)
+            }
             _ if lacks_quorum => (ErrorCode::NoQuorum, no_quorum),
             ErrorKind::NoLeader => (ErrorCode::NoQuorum, no_quorum),
             ErrorKind::Unreachable => {
