@@ -138,7 +138,9 @@ fn start_scavenge(draw: &mut Draw<'_>) -> Option<Command> {
 /// Returns the name of a stream. The set of names moves on with the log, because tombstones are permanent.
 fn stream_name(draw: &mut Draw<'_>) -> Bytes {
     let (generation, names) = (draw.index.0 / 400 % 1000, draw.one_of([6, 6, 6, 100_000]));
-    format!("{generation:03}-{}", draw.name(names, NAME_BYTES_MAX - 6)).into()
+    // Only the server's own streams are reclaimed without a scavenge.
+    let prefix = if draw.one_in(4) { "$scavenges" } else { "" };
+    format!("{prefix}{generation:03}-{}", draw.name(names, NAME_BYTES_MAX - 6 - prefix.len())).into()
 }
 
 fn expected(draw: &mut Draw<'_>, stream: &[u8]) -> ExpectedState {
