@@ -39,7 +39,8 @@ pub use demo::DemoColony;
 
 /// Run Colonies servers, and manage colonies, executors and processes.
 #[derive(Debug, Parser)]
-#[command(name = "colonies", bin_name = "colonies")]
+// As in the original, a flag may be repeated, and its last value counts.
+#[command(name = "colonies", bin_name = "colonies", args_override_self = true)]
 #[command(
     after_help = "Unless flags override them, the server address and the credentials come from the environment: \
          COLONIES_SERVER_HOST, COLONIES_SERVER_PORT, COLONIES_TLS, COLONIES_COLONY_NAME, COLONIES_PRVKEY, \
@@ -159,6 +160,8 @@ mod tests {
     #[test]
     fn clap_definition_is_valid() {
         ColoniesArgs::command().debug_assert();
+        let repeated = "colonies server start --port 1 --port 2 --insecure --insecure";
+        ColoniesArgs::try_parse_from(repeated.split(' ')).expect("flags may be repeated");
     }
 
     #[test]
