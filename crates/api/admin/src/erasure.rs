@@ -34,15 +34,15 @@ impl AdminState {
     }
 
     fn status_of_erasure(&self, number: u64) -> ErasureStatus {
-        let describe = |MemberErasure { member, report }| {
-            let (state, freed_bytes) = if report.number >= number {
-                (ErasureState::Complete, report.freed_bytes)
+        let describe = |MemberErasure { member, reported }| {
+            let state = if reported >= number {
+                ErasureState::Complete
             } else if self.handle.is_connected(member.id) {
-                (ErasureState::InProgress, 0)
+                ErasureState::InProgress
             } else {
-                (ErasureState::Unreachable, 0)
+                ErasureState::Unreachable
             };
-            MemberErasureStatus { id: member.id.to_string(), name: member.name, state, freed_bytes }
+            MemberErasureStatus { id: member.id.to_string(), name: member.name, state }
         };
         let mut members: Vec<_> = self.handle.erasure_reports().into_iter().map(describe).collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_models::erasure::{self, ErasureReport, Erasures};
+use quorate_models::erasure::{self, Erasures};
 use quorate_replica::{Member, RequestError};
 
 use crate::handle::MemberHandle;
@@ -15,7 +15,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Clone, Debug)]
 pub struct MemberErasure {
     pub member: Member,
-    pub report: ErasureReport,
+    /// The number of that erasure, or 0.
+    pub reported: u64,
 }
 
 impl MemberHandle {
@@ -34,7 +35,7 @@ impl MemberHandle {
             let tables = self.store().read();
             let with_report = |member: &Member| MemberErasure {
                 member: member.clone(),
-                report: erasure::report_of(&tables, member.id),
+                reported: erasure::report_of(&tables, member.id),
             };
             members.iter().map(with_report).collect()
         };
@@ -46,7 +47,7 @@ impl MemberHandle {
     pub async fn wait_for_erasure(&self, number: u64) -> Result<Vec<Member>, RequestError> {
         loop {
             self.check_serving()?;
-            let pending = self.erasure_reports().into_iter().filter(|erasure| erasure.report.number < number);
+            let pending = self.erasure_reports().into_iter().filter(|erasure| erasure.reported < number);
             let pending: Vec<Member> = pending.map(|erasure| erasure.member).collect();
             if !pending.iter().any(|member| self.is_connected(member.id)) {
                 return Ok(pending);

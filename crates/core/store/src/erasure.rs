@@ -12,7 +12,7 @@
 //! - The manifest records an erasure only after the deletion of the replaced files is durable. An erasure that
 //!   was interrupted starts again, and copies nothing that it has already cleaned.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
 
 use crate::checkpoint::BackgroundWriter;
 use crate::config::{CHUNK_BYTES, SEGMENT_BLOCK_BYTES};
@@ -21,15 +21,6 @@ use crate::paged::{FoldCursor, LoadedLeaves};
 use crate::scan::SegmentScan;
 use crate::segment::Segment;
 use crate::{BodyLocation, CorruptRecord, FoldStep, Store, StoreError};
-
-/// The state of the most recent erasure that was requested of this store since it was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ErasureProgress {
-    /// The number that was passed to [`Store::begin_erasure`], or 0.
-    pub number: u64,
-    /// The size of the removed records in the segments that are rewritten.
-    pub freed_bytes: u64,
-}
 
 /// The result of one step of an erasure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,14 +81,10 @@ impl BackgroundWriter {
 }
 
 impl Store {
-    pub(crate) fn erasure_progress_mut(&self) -> MutexGuard<'_, ErasureProgress> {
-        self.inner.erasure_progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Requests that everything that has been removed from the tables so far be removed from the files. Numbers
     /// must increase. The request is forgotten when the store is closed or replaced by a snapshot.
     pub fn begin_erasure(&self, number: u64) {
-        *self.erasure_progress_mut() = ErasureProgress { number, freed_bytes: 0 };
+        self.inner.requested_erasure.store(number, Ordering::Release);
     }
 
     /// Returns the number of the last erasure that the files of this store have been through, or 0.
@@ -106,15 +93,14 @@ impl Store {
         self.durable_manifest().last_erasure
     }
 
-    #[must_use]
-    pub fn erasure_progress(&self) -> ErasureProgress {
-        *self.erasure_progress_mut()
+    fn requested_erasure(&self) -> u64 {
+        self.inner.requested_erasure.load(Ordering::Acquire)
     }
 
     /// Returns whether an erasure has been requested and is not complete.
     #[must_use]
     pub fn is_erasing(&self) -> bool {
-        self.erasure_progress().number > self.last_erasure()
+        self.requested_erasure() > self.last_erasure()
     }
 
     /// Performs one step of the requested erasure, which reads two leaves or about 256 KiB of a segment. The
@@ -122,7 +108,7 @@ impl Store {
     /// [`Self::needs_checkpoint`] asks for one.
     pub fn erasure_step(&self) -> Result<ErasureStep, StoreError> {
         self.background_writer().run_guarded(|writer| {
-            let number = self.erasure_progress().number;
+            let number = self.requested_erasure();
             if number <= self.last_erasure() {
                 return Ok(ErasureStep::Idle);
             }
@@ -208,8 +194,6 @@ impl Store {
         } else if !self.next_records_are_owned(sweep, &segment) {
             sweep.is_marked = true;
             self.corrupt_files().marked_for_rewrite.insert(number);
-            self.erasure_progress_mut().freed_bytes +=
-                segment.weight_total.saturating_sub(segment.weight_live);
         }
         Ok(Some(ErasureStep::More))
     }

@@ -53,6 +53,7 @@ mod tables;
 mod transfer;
 mod undo;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use quorate_disk::Disk;
@@ -66,7 +67,7 @@ pub use config::{
     WritePacer, generation_dir,
 };
 use corrupt_files::CorruptFiles;
-pub use erasure::{ErasureProgress, ErasureStep};
+pub use erasure::ErasureStep;
 pub use error::{BodyError, OpenError, StoreError};
 pub use guard::{TablesReadGuard, TablesWriteGuard};
 use manifest::Manifest;
@@ -135,8 +136,8 @@ struct StoreInner {
     tables: RwLock<Tables>,
     pins: Arc<PinRegistry>,
     corrupt_files: Mutex<CorruptFiles>,
-    /// No other lock is taken while this one is held.
-    erasure_progress: Mutex<ErasureProgress>,
+    /// The number that was last passed to [`Store::begin_erasure`], or 0.
+    requested_erasure: AtomicU64,
 }
 
 impl Store {
@@ -148,7 +149,7 @@ impl Store {
             tables: RwLock::new(tables),
             pins: Arc::default(),
             corrupt_files: Mutex::default(),
-            erasure_progress: Mutex::default(),
+            requested_erasure: AtomicU64::new(0),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -19,7 +19,7 @@ use crate::rows::{TableRows, TableRowsBuilder};
 use crate::run::MergedRuns;
 use crate::segment::{Segment, SegmentFactory};
 use crate::{
-    CheckpointMeta, ErasureProgress, OpenError, Store, StoreConfig, StoreError, TableId, Tables,
+    CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables,
     generation_dir,
 };
 
@@ -131,7 +131,7 @@ impl Store {
             let mut tables = self.write();
             *writer = BackgroundWriter::new(&manifest);
             *self.corrupt_files() = CorruptFiles::default();
-            *self.erasure_progress_mut() = ErasureProgress::default();
+            self.begin_erasure(0);
             *durable = Arc::new(manifest);
             std::mem::replace(&mut *tables, new)
         };

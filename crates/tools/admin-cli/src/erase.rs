@@ -8,7 +8,7 @@ use clap::Parser;
 use hyper::Method;
 use quorate_admin_wire::{ErasureState, ErasureStatus, ErrorCode};
 use quorate_command::admin_client::{AdminClient, AdminRequest};
-use quorate_command::progress::{Progress, format_bytes};
+use quorate_command::progress::Progress;
 
 use crate::session::{self, SessionArgs};
 
@@ -76,14 +76,14 @@ fn describe(status: &ErasureStatus) -> String {
         return "No erasure has been requested.".to_owned();
     }
     let rows = status.members.iter().map(|member| {
-        let (state, freed) = match member.state {
-            ErasureState::Complete => ("complete", format_bytes(member.freed_bytes)),
-            ErasureState::InProgress => ("in progress", String::new()),
-            ErasureState::Unreachable => ("unreachable", String::new()),
+        let state = match member.state {
+            ErasureState::Complete => "complete",
+            ErasureState::InProgress => "in progress",
+            ErasureState::Unreachable => "unreachable",
         };
-        [member.name.clone(), member.id.clone(), state.to_owned(), freed]
+        [member.name.clone(), member.id.clone(), state.to_owned()]
     });
-    let table = session::table(["NAME", "ID", "STATE", "FREED"], rows);
+    let table = session::table(["NAME", "ID", "STATE"], rows);
     let summary = if status.is_complete { "is complete on all members" } else { "has been requested" };
     format!("Erasure {} {summary}.\n{table}", status.number)
 }

@@ -20,8 +20,6 @@ pub struct MemberErasureStatus {
     pub id: String,
     pub name: String,
     pub state: ErasureState,
-    /// The size of the removed records that the member's last erasure freed. It is 0 until it is complete.
-    pub freed_bytes: u64,
 }
 
 /// How far a member is with an erasure.

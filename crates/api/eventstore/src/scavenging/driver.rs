@@ -158,7 +158,7 @@ impl ScavengeDriver {
                 self.propose(ScavengeCommand::AwaitErasure { version, erasure }).await?;
             }
             ScavengePhase::Removed => {
-                self.propose(ScavengeCommand::Complete { version, freed_bytes: 0 }).await?
+                self.propose(ScavengeCommand::Complete { version }).await?
             }
             ScavengePhase::Erasing { .. } => return self.complete_if_erased(version, &running).await,
         }
@@ -242,13 +242,11 @@ impl ScavengeDriver {
         if pending.is_empty() {
             // The history gets an event for each node before the scavenge ends.
             self.record_history(&self.shared.scavenge_state()).await;
-            let reports = self.shared.handle.erasure_reports();
-            let freed_bytes = reports.iter().map(|erasure| erasure.report.freed_bytes).max().unwrap_or(0);
-            self.propose(ScavengeCommand::Complete { version, freed_bytes }).await?;
+            self.propose(ScavengeCommand::Complete { version }).await?;
             tracing::info!(
                 id,
                 events = running.removed_events,
-                freed_bytes,
+                bytes = running.removed_bytes,
                 "scavenge completed on all nodes"
             );
             return Ok(Duration::ZERO);

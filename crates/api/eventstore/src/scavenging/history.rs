@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_models::streams::{
     AppendCommand, Command, EndedScavenge, EventId, ExpectedState, LimitsUpdate, NewEvent, RunningScavenge,
-    ScavengeId, ScavengeOutcome, ScavengePhase, ScavengeRequest, StreamWrite,
+    ScavengeId, ScavengePhase, ScavengeRequest, StreamWrite,
 };
 use serde_json::{Value, json};
 
@@ -41,14 +41,12 @@ impl HistoryEvent {
     }
 
     fn completed(ended: &EndedScavenge) -> Self {
-        let freed_bytes =
-            if let ScavengeOutcome::Completed { freed_bytes } = ended.outcome { freed_bytes } else { 0 };
         let data = json!({
             "nodeEndpoint": ended.request.node,
             "result": result_name(ended.outcome),
             "error": error_of(ended.outcome),
             "timeTaken": time_span(ended.duration_nanos),
-            "spaceSaved": freed_bytes,
+            "spaceSaved": ended.removed_bytes,
             "maxChunkScavenged": 0,
             "eventsRemoved": ended.removed_events,
         });
@@ -117,7 +115,7 @@ impl CallContext {
         let mut events = vec![HistoryEvent::started(&running.request)];
         let ScavengePhase::Erasing { erasure: number } = running.phase else { return events };
         for erasure in
-            self.handle.erasure_reports().into_iter().filter(|erasure| erasure.report.number >= number)
+            self.handle.erasure_reports().into_iter().filter(|erasure| erasure.reported >= number)
         {
             let data = json!({
                 "nodeEndpoint": self.endpoint_of(&erasure.member),
@@ -125,7 +123,7 @@ impl CallContext {
                 "chunkEndNumber": 0,
                 "timeTaken": time_span(now_nanos().saturating_sub(running.started_at)),
                 "wasScavenged": true,
-                "spaceSaved": erasure.report.freed_bytes,
+                "spaceSaved": running.removed_bytes,
                 "errorMessage": "",
             });
             let variant = u128::from(erasure.member.id.0) << 8;

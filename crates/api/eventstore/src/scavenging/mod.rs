@@ -97,7 +97,7 @@ fn response(id: &ScavengeId, result: WireResult) -> ScavengeResp {
 
 fn result_name(outcome: ScavengeOutcome) -> &'static str {
     match outcome {
-        ScavengeOutcome::Completed { .. } => "Success",
+        ScavengeOutcome::Completed => "Success",
         ScavengeOutcome::Stopped => "Stopped",
         ScavengeOutcome::BlockedByImport => "Errored",
     }
@@ -131,7 +131,7 @@ impl EventStoreState {
     /// Returns the members that have yet to erase what a running scavenge removes.
     fn pending_members(&self, running: &RunningScavenge) -> Vec<Member> {
         let number = if let ScavengePhase::Erasing { erasure } = running.phase { erasure } else { u64::MAX };
-        let is_pending = |erasure: &MemberErasure| erasure.report.number < number;
+        let is_pending = |erasure: &MemberErasure| erasure.reported < number;
         self.handle.erasure_reports().into_iter().filter(is_pending).map(|erasure| erasure.member).collect()
     }
 

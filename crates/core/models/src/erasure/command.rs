@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quorate_codec::put_varints;
 use quorate_ids::MemberId;
 
-use super::ErasureReport;
 use crate::encoding;
 
 const VERSION: u8 = 1;
@@ -23,7 +22,7 @@ pub enum Command {
     /// Tells all members to carry out a requested erasure. Only the leader proposes this.
     Begin { number: u64 },
     /// Records that a member has carried out an erasure.
-    Report { member: MemberId, report: ErasureReport },
+    Report { member: MemberId, number: u64 },
 }
 
 encoding::decode_error!("data erasure", {});
@@ -37,9 +36,9 @@ pub fn encode(command: &Command) -> Bytes {
         Command::Begin { number } => {
             put_varints(encoding::put_tag(&mut out, [kind::BEGIN, VERSION]), [number])
         }
-        Command::Report { member, report } => put_varints(
+        Command::Report { member, number } => put_varints(
             encoding::put_tag(&mut out, [kind::REPORT, VERSION]),
-            [member.0, report.number, report.freed_bytes],
+            [member.0, number],
         ),
     }
     out.into()
@@ -53,10 +52,7 @@ pub fn decode(bytes: &Bytes) -> Result<Command, DecodeError> {
         (kind::BEGIN, VERSION) => Command::Begin { number: input.varint("an erasure number")? },
         (kind::REPORT, VERSION) => Command::Report {
             member: MemberId(input.varint("a member ID")?),
-            report: ErasureReport {
-                number: input.varint("an erasure number")?,
-                freed_bytes: input.varint("a size")?,
-            },
+            number: input.varint("an erasure number")?,
         },
         (kind, version) => return Err(DecodeError::Unknown { kind, version }),
     };

@@ -26,7 +26,7 @@ use crate::{
     ApplyCursor, ApplyStep, CommandKind, EntryTimestamps, FeatureVersion, Model, ModelId, TableSpec,
 };
 
-/// The [`ErasureState`] under the empty key, and an [`ErasureReport`] under the ID of each member.
+/// The [`ErasureState`] under the empty key, and under the ID of each member the last number it reported.
 pub const ERASURES: TableId = TableId(0x07);
 
 /// The maximum number of reports. It is twice the size limit of a cluster, so the reports that are dropped
@@ -42,15 +42,6 @@ pub struct ErasureState {
     pub requested_at: u64,
     /// The number of the last erasure that the members were told to carry out, or 0.
     pub begun: u64,
-}
-
-/// A member's report of the last erasure that it has carried out.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ErasureReport {
-    /// The number of the erasure, or 0 if the member has reported none.
-    pub number: u64,
-    /// The size of the removed records that it freed on that member.
-    pub freed_bytes: u64,
 }
 
 fn get<T: Default + serde::de::DeserializeOwned>(tables: &Tables, key: &[u8]) -> T {
@@ -71,15 +62,16 @@ pub fn state(tables: &Tables) -> ErasureState {
     get(tables, b"")
 }
 
+/// Returns the number of the last erasure that a member has reported, or 0.
 #[must_use]
-pub fn report_of(tables: &Tables, member: MemberId) -> ErasureReport {
+pub fn report_of(tables: &Tables, member: MemberId) -> u64 {
     get(tables, &member.0.to_be_bytes())
 }
 
 fn drop_oldest_report(tables: &mut Tables) {
     let mut reports = Vec::new();
     tables.scan(ERASURES, &[0], None, &mut |key, entry| {
-        reports.push((decode_row::<ErasureReport>(entry.row).number, key.to_vec()));
+        reports.push((decode_row::<u64>(entry.row), key.to_vec()));
         ControlFlow::Continue(())
     });
     if let Some((_, key)) = reports.into_iter().min() {
@@ -141,10 +133,10 @@ impl Model for Erasures {
                 state.begun = number;
                 put(tables, b"", &state);
             }
-            Command::Report { member, report }
-                if report_of(tables, member).number < report.number && report.number <= state.begun =>
+            Command::Report { member, number }
+                if report_of(tables, member) < number && number <= state.begun =>
             {
-                put(tables, &member.0.to_be_bytes(), &report);
+                put(tables, &member.0.to_be_bytes(), &number);
                 if tables.len(ERASURES) > 1 + REPORTS_MAX {
                     drop_oldest_report(tables);
                 }

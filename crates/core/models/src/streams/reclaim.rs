@@ -70,6 +70,8 @@ pub(super) struct ReclaimedBatch {
     /// The key at which to continue, or `None` if all streams have been visited.
     pub next: Option<Bytes>,
     pub events: u64,
+    /// The size of those events.
+    pub bytes: u64,
     /// The highest position of an event that was reclaimed, or kept only because of [`GracePeriod::keep_from`].
     pub newest_position: u64,
     /// Whether any visited stream has limits under which more events will expire.
@@ -191,11 +193,11 @@ pub(super) fn reclaim(
         read_stream(tables, row, revisions.start, revisions.end - revisions.start, false)
     };
     let events_by_range: Vec<_> = search.ranges.iter().map(events_of).collect::<Result<_, _>>()?;
-    search
+    search.batch.bytes = search
         .ranges
         .drain(..)
         .zip(events_by_range)
-        .for_each(|(range, events)| reclaim_events(tables, range, events));
+        .map(|(range, events)| reclaim_events(tables, range, events)).sum();
     Ok(std::mem::take(&mut search.batch))
 }
 
@@ -224,12 +226,16 @@ fn hidden_until(
     Ok(end_revision)
 }
 
-fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) {
+/// Returns the size of the events.
+fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEvent>) -> u64 {
     let ReclaimRange { stream, row, revisions: Range { end: end_revision, .. }, in_grace } = range;
+    let mut bytes = 0;
     for StoredEvent { position, row: mut event, body, .. } in events {
+        bytes += u64::from(body.len);
         let key = position.to_be_bytes();
         if let Some(uploaded) = event.uploaded.take() {
             let chunks = uploaded.chunks(tables).expect("the chunks were loaded together with the event");
+            bytes += chunks.iter().map(|(_, chunk)| u64::from(chunk.len)).sum::<u64>();
             remove_chunks(tables, chunks);
         }
         let name = (event.retention == Retention::Name).then(|| {
@@ -245,6 +251,7 @@ fn reclaim_events(tables: &mut Tables, range: ReclaimRange, events: Vec<StoredEv
     }
     updated.narrow_grace();
     put_stream(tables, &stream, Some(&row), &updated);
+    bytes
 }
 
 /// The leader's schedule for the commands that reclaim bookkeeping streams.

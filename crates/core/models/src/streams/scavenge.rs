@@ -71,7 +71,6 @@ pub enum ScavengeCommand {
     /// Ends the scavenge, because all members have reported that erasure.
     Complete {
         version: u64,
-        freed_bytes: u64,
     },
     Stop {
         id: ScavengeId,
@@ -111,6 +110,8 @@ pub struct RunningScavenge {
     pub started_at: u64,
     pub phase: ScavengePhase,
     pub removed_events: u64,
+    /// The size of those events.
+    pub removed_bytes: u64,
     /// The highest position of an event that it removed, or kept only because of `keep_from`.
     pub newest_position: u64,
 }
@@ -131,9 +132,7 @@ impl RunningScavenge {
 /// The way in which a scavenge ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScavengeOutcome {
-    Completed {
-        freed_bytes: u64,
-    },
+    Completed,
     Stopped,
     /// An import was in progress, whose later metadata may make events readable again.
     BlockedByImport,
@@ -146,6 +145,8 @@ pub struct EndedScavenge {
     pub outcome: ScavengeOutcome,
     pub duration_nanos: u64,
     pub removed_events: u64,
+    /// The size of those events.
+    pub removed_bytes: u64,
 }
 
 /// The state of the scavenges of a cluster.
@@ -188,6 +189,7 @@ impl ScavengeState {
             started_at: now,
             phase,
             removed_events: 0,
+            removed_bytes: 0,
             newest_position: 0,
         });
         if running.is_automatic() {
@@ -197,9 +199,9 @@ impl ScavengeState {
 
     fn end(&mut self, outcome: ScavengeOutcome, now: u64) {
         let Some(running) = self.running.take().filter(RunningScavenge::is_reported) else { return };
-        let RunningScavenge { request, started_at, removed_events, .. } = running;
+        let RunningScavenge { request, started_at, removed_events, removed_bytes, .. } = running;
         let duration_nanos = now.saturating_sub(started_at);
-        self.last = Some(EndedScavenge { request, outcome, duration_nanos, removed_events });
+        self.last = Some(EndedScavenge { request, outcome, duration_nanos, removed_events, removed_bytes });
     }
 
     /// Removes the next events of the running scavenge, and returns their number.
@@ -223,6 +225,7 @@ impl ScavengeState {
         };
         let batch = reclaim(tables, from, policy, timestamps, search)?;
         running.removed_events += batch.events;
+        running.removed_bytes += batch.bytes;
         running.newest_position = running.newest_position.max(batch.newest_position);
         running.phase =
             batch.next.map_or(ScavengePhase::Removed, |next| ScavengePhase::Removing { from: next.into() });
@@ -260,11 +263,11 @@ pub(super) fn apply(
                 ScavengePhase::Erasing { erasure: *erasure };
         }
         // A scavenge that is not reported has removed nothing, and needs no erasure.
-        (ScavengeCommand::Complete { version, freed_bytes }, Some(phase))
+        (ScavengeCommand::Complete { version }, Some(phase))
             if *version == state.version
                 && (matches!(phase, ScavengePhase::Erasing { .. }) || !is_reported) =>
         {
-            state.end(ScavengeOutcome::Completed { freed_bytes: *freed_bytes }, now);
+            state.end(ScavengeOutcome::Completed, now);
         }
         _ => return Ok(ScavengeResult::Stale),
     }

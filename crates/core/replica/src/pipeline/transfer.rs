@@ -17,7 +17,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_disk::Disk;
 use quorate_ids::{MemberId, Monotonic};
-use quorate_models::erasure::ErasureReport;
 use quorate_store::{
     BodyLocation, CheckpointExport, FileChunk, IncomingCheckpoint, MemberIdentity, ReceiveError, Store,
     StoreError, WritePacer, generation_dir,
@@ -304,9 +303,8 @@ impl TransferStage {
             return;
         }
         if let Some(number) = self.erasure.take_if(|number| *number <= self.store.last_erasure()) {
-            let freed_bytes = self.store.erasure_progress().freed_bytes;
             self.out.push(
-                LogInput::Erasure(ErasureInput::StoreErased(ErasureReport { number, freed_bytes })).into(),
+                LogInput::Erasure(ErasureInput::StoreErased { number }).into(),
             );
         }
     }

@@ -1,5 +1,6 @@
 //! Tests that an erasure leaves no removed key, row or body in any file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, MemoryDisk, OpenMode};
@@ -63,9 +64,15 @@ fn removed_keys_rows_and_bodies_are_erased() {
     assert_eq!(SECRETS.map(|secret| disk_holds(&disk, secret)), [false; 3]);
     fixture.check();
 
+    let segments = || {
+        let files = disk.list(&generation_dir(0)).expect("the directory can be listed");
+        files.into_iter().map(|info| info.path).filter(|path| path.contains("segment-")).collect::<BTreeSet<_>>()
+    };
+    let clean = segments();
     fixture.store.begin_erasure(2);
     erase_until_idle(&mut fixture);
-    assert_eq!((fixture.store.last_erasure(), fixture.store.erasure_progress().freed_bytes), (2, 0));
+    assert_eq!(fixture.store.last_erasure(), 2);
+    assert!(clean.intersection(&segments()).count() > clean.len() / 2, "clean segments are not copied");
 }
 
 #[test]

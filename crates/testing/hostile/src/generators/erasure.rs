@@ -1,7 +1,7 @@
 //! Generators for erasure commands.
 
 use quorate_ids::MemberId;
-use quorate_models::erasure::{self, Command, ErasureReport, ErasureState};
+use quorate_models::erasure::{self, Command, ErasureState};
 
 use crate::draw::Draw;
 
@@ -10,8 +10,7 @@ generators! {
     Request, 1, Command::Request => |_| Some(Command::Request);
     Begin, 1, Command::Begin { .. } => |draw| Some(Command::Begin { number: number(draw) });
     Report, 2, Command::Report { .. } => |draw| {
-        let report = ErasureReport { number: number(draw), freed_bytes: draw.number(u64::MAX) };
-        Some(Command::Report { member: MemberId(draw.number(u64::MAX)), report })
+        Some(Command::Report { member: MemberId(draw.number(u64::MAX)), number: number(draw) })
     };
 }
 

@@ -48,8 +48,7 @@ generators! {
         Some(Command::Scavenge(ScavengeCommand::AwaitErasure { version, erasure }))
     };
     CompleteScavenge, 2, Command::Scavenge(ScavengeCommand::Complete { .. }) => |draw| {
-        let (version, freed_bytes) = (scavenge_state(draw.tables).version, draw.number(u64::MAX));
-        Some(Command::Scavenge(ScavengeCommand::Complete { version, freed_bytes }))
+        Some(Command::Scavenge(ScavengeCommand::Complete { version: scavenge_state(draw.tables).version }))
     };
     StopScavenge, 1, Command::Scavenge(ScavengeCommand::Stop { .. }) => |draw| {
         let id = scavenge_state(draw.tables).running?.request.id;

@@ -27,10 +27,10 @@ impl ErasureOracle {
                 ensure!(number <= self.state.requested, "erasure {number} began without a request");
                 self.state.begun = self.state.begun.max(number);
             }
-            Command::Report { member, report } => {
-                ensure!(report.number <= self.state.begun, "{member} reported an erasure that has not begun");
+            Command::Report { member, number } => {
+                ensure!(number <= self.state.begun, "{member} reported an erasure that has not begun");
                 let reported = self.reported.entry(member).or_default();
-                *reported = report.number.max(*reported);
+                *reported = number.max(*reported);
                 self.unchecked.push(member);
             }
         }

@@ -299,7 +299,7 @@ impl StreamsWorkload {
                     ScavengeCommand::Step { version, keep_from: self.rng.below(4 * self.last_position + 1) }
                 }
                 ScavengePhase::Removed => ScavengeCommand::AwaitErasure { version, erasure: 1 },
-                ScavengePhase::Erasing { .. } => ScavengeCommand::Complete { version, freed_bytes: 0 },
+                ScavengePhase::Erasing { .. } => ScavengeCommand::Complete { version },
             },
             running => {
                 let automatic = ScavengeScope::Automatic { grace_secs: 1 };

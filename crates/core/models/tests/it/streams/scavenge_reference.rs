@@ -188,7 +188,7 @@ impl ReferenceStreams {
                 Some(ReferenceScavenge { phase: ScavengePhase::Erasing { erasure: *erasure }, ..running })
             }
             (
-                ScavengeCommand::Complete { version, .. },
+                ScavengeCommand::Complete { version },
                 Some(ReferenceScavenge { scope, phase, has_removed, .. }),
             ) if *version == current
                 && (matches!(phase, ScavengePhase::Erasing { .. })

@@ -33,7 +33,7 @@ impl ApplyStage {
         }
         let (begun, reported) = {
             let tables = self.store.read();
-            (erasure::state(&tables).begun, erasure::report_of(&tables, self.config.identity.member).number)
+            (erasure::state(&tables).begun, erasure::report_of(&tables, self.config.identity.member))
         };
         let watch = &mut self.erasures;
         watch.is_current = true;

@@ -11,7 +11,7 @@
 
 use quorate_consensus::Role;
 use quorate_ids::{LogIndex, Monotonic};
-use quorate_models::erasure::{self, ErasureReport};
+use quorate_models::erasure;
 use quorate_models::{BudgetShare, ModelId};
 
 use super::LogLoop;
@@ -35,7 +35,7 @@ pub enum ErasureInput {
     /// The earlier files of the WAL are deleted.
     WalErased { number: u64 },
     /// The store is erased, and no other generation of it exists.
-    StoreErased(ErasureReport),
+    StoreErased { number: u64 },
     /// The apply stage has applied this member's report.
     Reported { number: u64 },
 }
@@ -54,7 +54,6 @@ enum ErasurePhase {
     AwaitingStore,
     /// The report is idempotent, so it is sent repeatedly until it has been applied.
     Reporting {
-        report: ErasureReport,
         next_at: Monotonic,
     },
 }
@@ -104,12 +103,11 @@ impl LogLoop {
                 tracker.is_wal_erased = true;
                 phase
             }
-            (ErasureInput::StoreErased(report), ErasurePhase::AwaitingStore)
-                if report.number == tracker.number =>
+            (ErasureInput::StoreErased { number }, ErasurePhase::AwaitingStore)
+                if number == tracker.number =>
             {
-                let ErasureReport { number, freed_bytes } = report;
-                tracing::info!(erasure = number, freed_bytes, "erased removed data from this member's files");
-                ErasurePhase::Reporting { report, next_at: now.monotonic }
+                tracing::info!(erasure = number, "erased removed data from this member's files");
+                ErasurePhase::Reporting { next_at: now.monotonic }
             }
             (_, phase) => phase,
         };
@@ -138,13 +136,13 @@ impl LogLoop {
                 self.out.push(TransferInput::ConfirmErasure { number: self.erasure.number });
                 self.erasure.phase = ErasurePhase::AwaitingStore;
             }
-            ErasurePhase::Reporting { report, .. } if report.number <= self.erasure.reported => {
+            ErasurePhase::Reporting { .. } if self.erasure.number <= self.erasure.reported => {
                 self.erasure.phase = ErasurePhase::Idle;
             }
-            ErasurePhase::Reporting { report, next_at } if next_at <= now.monotonic => {
-                self.send_erasure_report(report, now);
+            ErasurePhase::Reporting { next_at } if next_at <= now.monotonic => {
+                self.send_erasure_report(now);
                 let next_at = now.monotonic.plus(self.config.election_timeout_nanos);
-                self.erasure.phase = ErasurePhase::Reporting { report, next_at };
+                self.erasure.phase = ErasurePhase::Reporting { next_at };
             }
             _ => {}
         }
@@ -162,9 +160,9 @@ impl LogLoop {
             })
     }
 
-    fn send_erasure_report(&mut self, report: ErasureReport, now: CurrentTime) {
+    fn send_erasure_report(&mut self, now: CurrentTime) {
         let command =
-            erasure::encode(&erasure::Command::Report { member: self.config.identity.member, report });
+            erasure::encode(&erasure::Command::Report { member: self.config.identity.member, number: self.erasure.number });
         let (model, share, origin) =
             (ModelId::ERASURE, BudgetShare::FULL, self.config.origin(LEADER_COMMAND_SEQ));
         match self.consensus.leadership() {
