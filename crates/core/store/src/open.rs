@@ -18,10 +18,7 @@ use crate::paged::LEAF_DIRECTORY_BIT;
 use crate::rows::{TableRows, TableRowsBuilder};
 use crate::run::MergedRuns;
 use crate::segment::{Segment, SegmentFactory};
-use crate::{
-    CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables,
-    generation_dir,
-};
+use crate::{CheckpointMeta, OpenError, Store, StoreConfig, StoreError, TableId, Tables, generation_dir};
 
 /// Information about a store that was opened.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -157,9 +157,7 @@ impl ScavengeDriver {
                 let erasure = self.shared.handle.request_erasure().await?;
                 self.propose(ScavengeCommand::AwaitErasure { version, erasure }).await?;
             }
-            ScavengePhase::Removed => {
-                self.propose(ScavengeCommand::Complete { version }).await?
-            }
+            ScavengePhase::Removed => self.propose(ScavengeCommand::Complete { version }).await?,
             ScavengePhase::Erasing { .. } => return self.complete_if_erased(version, &running).await,
         }
         Ok(Duration::ZERO)

@@ -114,8 +114,7 @@ impl CallContext {
     fn events_so_far(&self, running: &RunningScavenge) -> Vec<HistoryEvent> {
         let mut events = vec![HistoryEvent::started(&running.request)];
         let ScavengePhase::Erasing { erasure: number } = running.phase else { return events };
-        for erasure in
-            self.handle.erasure_reports().into_iter().filter(|erasure| erasure.reported >= number)
+        for erasure in self.handle.erasure_reports().into_iter().filter(|erasure| erasure.reported >= number)
         {
             let data = json!({
                 "nodeEndpoint": self.endpoint_of(&erasure.member),

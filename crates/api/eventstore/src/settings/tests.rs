@@ -56,7 +56,9 @@ fn newer_names_variables_and_files_are_equivalent() {
 
 #[test]
 fn scavenge_options_are_read() {
-    let scavenge = |line, variables| started(line, variables, None).settings.scavenge;
+    let scavenge = |line: &str, variables: &[(&str, &str)]| {
+        started(&format!("--insecure {line}"), variables, None).settings.scavenge
+    };
     assert_eq!(scavenge("", &[]), crate::ScavengeConfig::default());
     let changed = scavenge("--scavenge-grace-period 1h --scavenge-history-max-age 1", &[]);
     assert_eq!(

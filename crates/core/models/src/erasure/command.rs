@@ -36,10 +36,9 @@ pub fn encode(command: &Command) -> Bytes {
         Command::Begin { number } => {
             put_varints(encoding::put_tag(&mut out, [kind::BEGIN, VERSION]), [number])
         }
-        Command::Report { member, number } => put_varints(
-            encoding::put_tag(&mut out, [kind::REPORT, VERSION]),
-            [member.0, number],
-        ),
+        Command::Report { member, number } => {
+            put_varints(encoding::put_tag(&mut out, [kind::REPORT, VERSION]), [member.0, number])
+        }
     }
     out.into()
 }

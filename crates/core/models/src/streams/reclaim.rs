@@ -197,7 +197,8 @@ pub(super) fn reclaim(
         .ranges
         .drain(..)
         .zip(events_by_range)
-        .map(|(range, events)| reclaim_events(tables, range, events)).sum();
+        .map(|(range, events)| reclaim_events(tables, range, events))
+        .sum();
     Ok(std::mem::take(&mut search.batch))
 }
 

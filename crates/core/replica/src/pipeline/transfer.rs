@@ -303,9 +303,7 @@ impl TransferStage {
             return;
         }
         if let Some(number) = self.erasure.take_if(|number| *number <= self.store.last_erasure()) {
-            self.out.push(
-                LogInput::Erasure(ErasureInput::StoreErased { number }).into(),
-            );
+            self.out.push(LogInput::Erasure(ErasureInput::StoreErased { number }).into());
         }
     }
 

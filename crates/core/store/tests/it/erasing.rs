@@ -66,7 +66,11 @@ fn removed_keys_rows_and_bodies_are_erased() {
 
     let segments = || {
         let files = disk.list(&generation_dir(0)).expect("the directory can be listed");
-        files.into_iter().map(|info| info.path).filter(|path| path.contains("segment-")).collect::<BTreeSet<_>>()
+        files
+            .into_iter()
+            .map(|info| info.path)
+            .filter(|path| path.contains("segment-"))
+            .collect::<BTreeSet<_>>()
     };
     let clean = segments();
     fixture.store.begin_erasure(2);

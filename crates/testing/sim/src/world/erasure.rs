@@ -7,7 +7,7 @@ use super::World;
 use crate::oracle::{CheckResult, Violation};
 
 /// In the seeds that have erasures, a client requests one with every so many operations.
-const OPERATIONS_PER_ERASURE: u64 = 61;
+const OPERATIONS_PER_ERASURE: u64 = 17;
 
 impl World {
     /// Returns whether a client's next operation requests an erasure. It draws no random number, so that the

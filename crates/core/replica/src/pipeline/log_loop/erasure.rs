@@ -161,8 +161,10 @@ impl LogLoop {
     }
 
     fn send_erasure_report(&mut self, now: CurrentTime) {
-        let command =
-            erasure::encode(&erasure::Command::Report { member: self.config.identity.member, number: self.erasure.number });
+        let command = erasure::encode(&erasure::Command::Report {
+            member: self.config.identity.member,
+            number: self.erasure.number,
+        });
         let (model, share, origin) =
             (ModelId::ERASURE, BudgetShare::FULL, self.config.origin(LEADER_COMMAND_SEQ));
         match self.consensus.leadership() {
