@@ -57,7 +57,7 @@ fn each_api_erases_what_it_has_removed() {
     assert_eq!(files_with(&data, "secret-value"), "");
 
     assert_ne!(files_with(&data, "secret-argument"), "");
-    run("colonies process removeall", &variables);
+    run("colonies process removeall --yes", &variables);
     assert!(run(&format!("erase --endpoints {keys}"), &variables).contains("complete on all members"));
     assert_eq!(files_with(&data, "secret-argument"), "");
 
