@@ -238,8 +238,11 @@ fn check_printed(
     wait_until("a write succeeds", || (200..300).contains(&curl(write).0))
         .unwrap_or_else(|_| panic!("{}", original.output()));
     terminate(original);
-    let mut native =
-        spawn(&["start", "--config", &file.display().to_string()], variables, &dir.join("native.log"));
+    let mut native = spawn(
+        &["start", "--config", &file.display().to_string(), "--log-level=info"],
+        variables,
+        &dir.join("native.log"),
+    );
     native.wait_for_output(READY).expect("the printed configuration starts");
     let (_, body) = curl(read);
     assert!(body.contains(expected), "{line}: {body}");

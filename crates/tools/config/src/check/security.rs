@@ -57,6 +57,8 @@ impl Config {
             PortRole::Peer => !port.has_tls() || self.peer_tls().requires_client_certs(),
             // The console is a client of the other ports, and can listen only where they do.
             PortRole::Metrics | PortRole::Clients(Api::Console) => true,
+            // Every request to this port must be signed, or have the password of a user.
+            PortRole::Clients(Api::Colonies) => true,
             PortRole::Clients(Api::Balsa) if self.balsa.token.is_some() && !self.balsa.serve_etcd3 => true,
             PortRole::Clients(api) => has_users || is_certified(port, self.tls_of(api).1),
             PortRole::Admin => has_users || is_certified(port, &self.tls),
@@ -70,9 +72,13 @@ impl Checker<'_> {
         let config = self.config;
         for (section, tls) in [("tls", &config.tls), ("colonies.tls", &config.colonies.tls)] {
             let key = |name: &str| format!("{section}.{name}");
-            for name in
-                ["check_addresses", "identify_by_common_name", "outgoing_ca_file", "outgoing_cert_file", "outgoing_key_file"]
-            {
+            for name in [
+                "check_addresses",
+                "identify_by_common_name",
+                "outgoing_ca_file",
+                "outgoing_cert_file",
+                "outgoing_key_file",
+            ] {
                 let is_set = self.first_changed(&key(name)).is_some();
                 self.reject(is_set, &key(name), format!("this applies only to peers; set peer.tls.{name}"));
             }
