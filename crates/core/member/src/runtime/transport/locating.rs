@@ -132,9 +132,12 @@ impl Locator {
             }
             match round.try_join_next() {
                 Some(Ok(SearchOutcome::Stop)) => return false,
-                Some(Ok(SearchOutcome::Blocked(reason))) if Instant::now() >= next_warning_at => {
+                Some(Ok(SearchOutcome::Blocked(obstacle))) if Instant::now() >= next_warning_at => {
                     next_warning_at = Instant::now() + WARNING_INTERVAL;
-                    self.report_blocked(&reason);
+                    match obstacle {
+                        Obstacle::Move(reason) => self.report_blocked(&reason),
+                        Obstacle::Copies(copies) => self.report_copies(copies),
+                    }
                 }
                 Some(_) => next_round_at = Instant::now() + election_timeout / 4,
                 None => {}
@@ -224,12 +227,8 @@ impl Locator {
             let copies = 1 + reports.iter().filter(|other| other.identity == own.identity).count();
             return match copies {
                 1 if !self.is_displaced() => SearchOutcome::Waiting,
-                1 => SearchOutcome::Blocked("none of the configured nodes responds as a member".to_owned()),
-                _ => SearchOutcome::Blocked(format!(
-                    "{copies} of {} nodes have a copy of the same member's data directory. They bootstrap a \
-                     new cluster once all nodes run with identical copies",
-                    settings.cluster_size
-                )),
+                1 => SearchOutcome::blocked("none of the configured nodes responds as a member".to_owned()),
+                _ => SearchOutcome::Blocked(Obstacle::Copies(copies)),
             };
         }
         let listed: Vec<_> =
@@ -253,7 +252,7 @@ impl Locator {
         peers.retain(|peer| expected_at(peer).is_some());
         if peers.is_empty() {
             let reason = "no other member responds at its known address".to_owned();
-            return if self.is_displaced() { SearchOutcome::Blocked(reason) } else { SearchOutcome::Waiting };
+            return if self.is_displaced() { SearchOutcome::blocked(reason) } else { SearchOutcome::Waiting };
         }
         let at_old_address =
             self.locate(peers.iter().filter_map(expected_at).flatten().collect::<Vec<_>>()).await;
@@ -277,13 +276,21 @@ impl Locator {
             let request = MoveRequest { identity, peer_urls: peer_urls.clone(), token, is_confirmed };
             match send_request(&url, self.state.tls.as_deref(), &JoinRequest::Move(request)).await {
                 Ok(JoinResponse::RetryLater { reason }) => {
-                    outcome = SearchOutcome::Blocked(format!("{url}: {reason}"))
+                    outcome = SearchOutcome::blocked(format!("{url}: {reason}"))
                 }
-                Err(error) => outcome = SearchOutcome::Blocked(format!("{url}: {error}")),
+                Err(error) => outcome = SearchOutcome::blocked(format!("{url}: {error}")),
                 Ok(_) => {}
             }
         }
         outcome
+    }
+
+    fn report_copies(&self, copies: usize) {
+        tracing::error!(
+            "{copies} of {} nodes have a copy of the same member's data directory. They bootstrap a new cluster \
+             only once all nodes run with identical copies, taken at the same time",
+            self.state.locator.cluster_size
+        );
     }
 
     fn report_blocked(&self, reason: &str) {
@@ -303,8 +310,20 @@ impl Locator {
 enum SearchOutcome {
     /// Nothing is wrong with this member's address.
     Waiting,
-    /// This member cannot be moved, for the given reason.
-    Blocked(String),
+    Blocked(Obstacle),
     /// The member has been told to stop or to restart.
     Stop,
+}
+
+enum Obstacle {
+    /// This member cannot be moved, for the given reason.
+    Move(String),
+    /// This many nodes run on copies of one directory, but not all nodes have the same copy.
+    Copies(usize),
+}
+
+impl SearchOutcome {
+    fn blocked(reason: String) -> Self {
+        Self::Blocked(Obstacle::Move(reason))
+    }
 }

@@ -158,7 +158,8 @@ impl ReferenceStreams {
                     open.chunks.values().map(Bytes::len).sum::<usize>() as u64 == open.bytes
                 };
                 let Some(open) = self.uploads.remove(upload).filter(is_complete) else { return lost };
-                let (first, result) = (self.position + 1, self.append(append));
+                let first = self.first_new_position.max(self.position + 1);
+                let result = self.append(append);
                 for ((event, _), bytes) in open.chunks.into_iter().filter(|_| self.position >= first) {
                     self.uploaded.entry(first + u64::from(event)).or_default().push(bytes);
                 }
