@@ -43,9 +43,11 @@ pub(crate) fn download(settings: ConnectionSettings) -> anyhow::Result<BackupSou
 
 async fn describe(client: &AdminClient) -> anyhow::Result<BackupDescription> {
     let about = client.connect().await?.about;
-    let colonies_port = about.apis.iter().find(|api| api.name == "colonies").map(|api| api.port);
+    let colonies = about.apis.iter().find(|api| api.name == "colonies");
+    let (colonies_port, is_colonies_insecure) =
+        (colonies.map(|api| api.port), colonies.is_some_and(|api| !api.has_tls));
     let mode = serde_json::to_value(about.mode)?.as_str().map(str::to_owned);
-    Ok(BackupDescription { created: None, mode, colonies_port })
+    Ok(BackupDescription { created: None, mode, colonies_port, is_colonies_insecure })
 }
 
 /// A blocking reader of a response body.

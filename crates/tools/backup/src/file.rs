@@ -30,6 +30,8 @@ pub(crate) struct BackupDescription {
     pub mode: Option<String>,
     /// The port of the Colonies API, if the member served it.
     pub colonies_port: Option<u16>,
+    /// Whether that port was served without TLS.
+    pub is_colonies_insecure: bool,
 }
 
 /// A backup whose headers have been read.
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     const DESCRIPTION: BackupDescription =
-        BackupDescription { created: None, mode: None, colonies_port: Some(7) };
+        BackupDescription { created: None, mode: None, colonies_port: Some(7), is_colonies_insecure: true };
 
     fn written(description: Option<&BackupDescription>) -> Vec<u8> {
         let file = tempfile::NamedTempFile::new().expect("a temporary file can be created");

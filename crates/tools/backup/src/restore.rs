@@ -334,7 +334,7 @@ impl RestoreArgs {
             data_dir: &report.data_dir,
             members: &members,
             config_file: self.config.as_deref(),
-            colonies_port: description.colonies_port,
+            description,
         };
         let command = |member: &BackedUpMember| StartCommand {
             member: member.name.clone(),
@@ -359,7 +359,8 @@ impl RestoreArgs {
                 format!(
                     "a backup records no settings: add {} that the members had, or use their usual command",
                     match mode {
-                        Mode::Colonies => "--insecure or the TLS options, and any others",
+                        Mode::Colonies if description.is_colonies_insecure => "the COLONIES_... variables and any other options",
+                        Mode::Colonies => "the COLONIES_... variables, the TLS options and any others",
                         _ if is_secure => "the TLS options and any others",
                         _ => "any other options",
                     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use quorate_admin::start_command::{SplitUrl, quote};
 
+use crate::file::BackupDescription;
 use crate::summary::BackedUpMember;
 
 /// The configuration file that the packages install.
@@ -49,7 +50,7 @@ pub(crate) struct RestoredCluster<'a> {
     pub members: &'a [BackedUpMember],
     /// The configuration file of `quorate start`, if it is known.
     pub config_file: Option<&'a Path>,
-    pub colonies_port: Option<u16>,
+    pub description: &'a BackupDescription,
 }
 
 impl RestoredCluster<'_> {
@@ -141,12 +142,13 @@ impl RestoredCluster<'_> {
         let parent =
             self.data_dir.parent().filter(|parent| is_subdirectory && !parent.as_os_str().is_empty());
         let dir = parent.unwrap_or(if is_subdirectory { Path::new(".") } else { self.data_dir });
-        let api_port = self.colonies_port.unwrap_or(COLONIES_PORT_DEFAULT);
+        let api_port = self.description.colonies_port.unwrap_or(COLONIES_PORT_DEFAULT);
+        let insecure = if self.description.is_colonies_insecure { " --insecure" } else { "" };
         let server = |member: &BackedUpMember| {
             format!("{}={}:{COLONIES_RELAY_PORT}:{api_port}", member.name, peer(member).address())
         };
         format!(
-            "quorate colonies server start --port {api_port} --etcdname {} --etcddatadir {} --etcdhost {} \
+            "quorate colonies server start{insecure} --port {api_port} --etcdname {} --etcddatadir {} --etcdhost {} \
              --etcdclientport {} --etcdpeerport {} --initial-cluster {}",
             quote(&member.name),
             quote(&dir.to_string_lossy()),
@@ -205,7 +207,7 @@ mod tests {
             data_dir: Path::new(dir),
             members: &members,
             config_file: None,
-            colonies_port: None,
+            description: &BackupDescription::default(),
         };
         cluster.start_command(&members[number])
     }

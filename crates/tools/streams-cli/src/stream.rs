@@ -59,6 +59,9 @@ struct ListArgs {
     /// List only the streams of this category, which is the part of a name before the first -
     #[arg(long)]
     category: Option<String>,
+    /// Also list system streams, whose names begin with $
+    #[arg(long)]
+    system: bool,
     /// Stop after N streams
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -155,7 +158,11 @@ impl ListArgs {
             let mut names = Vec::new();
             while names.len() < LIST_BATCH {
                 match reader.next().await {
-                    Ok(Some(read)) => names.push(listed_name(&read)),
+                    Ok(Some(read)) => {
+                        names.extend(
+                            Some(listed_name(&read)).filter(|name| self.system || !name.starts_with('$')),
+                        );
+                    }
                     Ok(None) | Err(AdminError { code: ErrorCode::NotFound, .. }) => break,
                     Err(error) => return Err(error.into()),
                 }

@@ -329,7 +329,7 @@ fn back_up_and_restore(site: &mut Site, old_status: &Value) {
                     .expect("the port is named");
                 command.replacen(
                     &format!("--port {recorded}"),
-                    &format!("--insecure --port {}", site.port(member, SECOND_API)),
+                    &format!("--port {}", site.port(member, SECOND_API)),
                     1,
                 )
             }
@@ -400,6 +400,7 @@ fn with_quorate_start() {
 }
 
 #[test]
+#[ignore = "part of 'cargo xtask test --full'"]
 fn with_eventstore() {
     run_week(Mode::EventStore);
 }
