@@ -22,7 +22,7 @@ use quorate_server::settings::Notice;
 use tracing::level_filters::LevelFilter;
 
 use self::sources::GivenValue;
-use self::table::{OPTIONS, OptionSpec, OptionSupport, ValueKind};
+use self::table::{OptionSpec, OptionSupport, ValueKind, all_options};
 use self::values::OptionValues;
 use crate::server::Settings;
 
@@ -48,7 +48,7 @@ fn normalize_name(name: &str) -> String {
 
 fn find_option(name: &str) -> Option<&'static OptionSpec> {
     let name = normalize_name(name);
-    OPTIONS.iter().find(|row| row.names.iter().any(|alias| normalize_name(alias) == name))
+    all_options().find(|row| row.names.iter().any(|alias| normalize_name(alias) == name))
 }
 
 /// Converts an option name to its flag, for example `IntIp` to `--int-ip`.
@@ -170,7 +170,7 @@ pub fn page() -> String {
          keys (MemDb: true).\n--print-config prints the equivalent file for 'quorate start' instead of \
          starting.\n\n",
     );
-    for row in OPTIONS.iter().filter(|row| row.support == OptionSupport::Supported) {
+    for row in all_options().filter(|row| row.support == OptionSupport::Supported) {
         let value = match row.kind {
             ValueKind::Bool => "",
             ValueKind::Number => " N",

@@ -102,7 +102,7 @@ fn ignored_option_is_reported_under_the_given_name() {
 #[test]
 fn names_are_unique_and_help_lists_only_supported_options() {
     let names: Vec<String> =
-        OPTIONS.iter().flat_map(|row| row.names).map(|name| normalize_name(name)).collect();
+        all_options().flat_map(|row| row.names).map(|name| normalize_name(name)).collect();
     let distinct: std::collections::BTreeSet<&String> = names.iter().collect();
     assert_eq!(names.len(), distinct.len());
     assert!(page().contains("--int-http-port N") && !page().contains("--cached-chunks"));

@@ -7,7 +7,9 @@ use std::time::Duration;
 use quorate_server::settings::Notice;
 
 use super::sources::GivenValue;
-use super::table::{OPTIONS, OptionSpec, OptionSupport, ValueKind, is_version_5_name, is_version_20_name};
+use super::table::{
+    OptionSpec, OptionSupport, ValueKind, all_options, is_version_5_name, is_version_20_name,
+};
 use super::{flag_name, normalize_name, parse_bool};
 
 /// The option values that were set explicitly, by canonical name, and the warnings collected so far.
@@ -101,7 +103,7 @@ impl OptionValues {
     }
 
     pub fn text(&self, name: &str) -> &str {
-        let default = || OPTIONS.iter().find(|row| row.names[0] == name).map_or("", |row| row.default);
+        let default = || all_options().find(|row| row.names[0] == name).map_or("", |row| row.default);
         self.explicit.get(name).map_or_else(default, String::as_str).trim()
     }
 
@@ -139,7 +141,7 @@ impl OptionValues {
 
     /// Returns the `--what-if` output: each supported option with its value.
     pub fn what_if_page(&self) -> String {
-        let used = OPTIONS.iter().filter(|row| {
+        let used = all_options().filter(|row| {
             row.support == OptionSupport::Supported
                 && !matches!(row.names[0], "WhatIf" | "Config" | "HealthCheck")
         });
