@@ -47,7 +47,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
         Ok(Command::Help) => return print::text(&page()),
         Ok(Command::Version) => return print::line(&quorate_command::version::quorate_line()),
         Ok(Command::WhatIf(text)) => return print::text(&text),
-        Ok(Command::HealthCheck(address)) => return check_health(&address),
+        Ok(Command::HealthCheck(urls)) => return check_health(&urls),
         Ok(Command::Start(startup)) => startup,
         Err(problem) => {
             eprintln!("quorate eventstore: {problem}\nRun 'quorate eventstore --help' for the options.");
@@ -92,11 +92,11 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 /// Runs the container image's health check, for which the image has neither a shell nor curl.
-fn check_health(address: &str) -> ExitCode {
-    match process::runtime().map(|runtime| runtime.block_on(is_live(address))) {
+fn check_health(urls: &[String]) -> ExitCode {
+    match process::runtime().map(|runtime| runtime.block_on(is_live(urls))) {
         Ok(true) => ExitCode::SUCCESS,
         _ => {
-            eprintln!("quorate eventstore: the node at {address} is not live");
+            eprintln!("quorate eventstore: the node at {} is not live", urls[0]);
             ExitCode::FAILURE
         }
     }

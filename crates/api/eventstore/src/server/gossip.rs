@@ -163,14 +163,16 @@ pub(super) async fn supply_peer_hints(
     }
 }
 
-/// Returns whether the node at `address` (`HOST:PORT`) reports that it is live, with or without TLS. Its
-/// certificate is not verified.
-pub async fn is_live(address: &str) -> bool {
+/// Returns whether a node at one of `urls` reports that it is live. Its certificate is not verified.
+pub async fn is_live(urls: &[String]) -> bool {
     let unverified = TlsSettings { auto_tls: true, ..TlsSettings::default() };
     let connector = TlsConnector::new(PortKind::Client, &unverified, None, &[]).ok();
-    for scheme in ["https", "http"] {
-        let request = HttpRequest::get(format!("{scheme}://{address}/health/live")).send(connector.as_ref());
-        if let Ok(Ok(response)) = tokio::time::timeout(GOSSIP_TIMEOUT, request).await {
+    for url in urls {
+        let request = HttpRequest::get(format!("{url}/health/live")).send(connector.as_ref());
+        if let Ok(Ok(response)) = tokio::time::timeout(GOSSIP_TIMEOUT, request).await
+            // A port with TLS answers a plaintext request with this status.
+            && response.status != 400
+        {
             return response.status == 204;
         }
     }

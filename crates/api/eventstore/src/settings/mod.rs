@@ -70,8 +70,8 @@ pub enum Command {
     Version,
     /// Print this description of the effective settings instead of starting.
     WhatIf(String),
-    /// Check whether the node at this `HOST:PORT` is live.
-    HealthCheck(String),
+    /// Check whether the node is live. It has one of these URLs, of which the likelier comes first.
+    HealthCheck([String; 2]),
     Start(Box<EventStoreStartup>),
 }
 
@@ -119,7 +119,11 @@ pub fn read(
         let ip =
             Some(values.text("ExtIp")).filter(|ip| !matches!(*ip, "0.0.0.0" | "::")).unwrap_or("127.0.0.1");
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
-        return Ok(Command::HealthCheck(format!("{host}:{}", values.text("ExtHttpPort"))));
+        // The check does not see the node's flags. The node logs each attempt with the wrong scheme.
+        let has_tls = !values.bool("Insecure") && (values.is_set("CertificateFile") || values.bool("Dev"));
+        let schemes = if has_tls { ["https", "http"] } else { ["http", "https"] };
+        let port = values.text("ExtHttpPort");
+        return Ok(Command::HealthCheck(schemes.map(|scheme| format!("{scheme}://{host}:{port}"))));
     }
     for (name, dir) in [("Db", &installation.data_dir), ("Log", &installation.log_dir)] {
         dir.iter().for_each(|dir| values.set_default(name, dir.display()));

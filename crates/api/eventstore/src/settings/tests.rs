@@ -66,7 +66,7 @@ fn scavenge_options_are_read() {
         (Some(Duration::from_secs(3600)), 86_400)
     );
     assert_eq!(scavenge("--auto-scavenge=false", &[]).grace_period, None);
-    assert_eq!(scavenge("", &[("KURRENTDB_AUTO_SCAVENGE__ENABLED", "false")]).grace_period, None);
+    assert_eq!(scavenge("--insecure", &[("KURRENTDB_AUTO_SCAVENGE__ENABLED", "false")]).grace_period, None);
 }
 
 #[test]
