@@ -140,7 +140,7 @@ def indexes() -> None:
         assert next(subscription).commit_position == scanned[-1]
         append("other-1")
         assert append("cart") == next(subscription).commit_position
-    assert "not found" in str(error_of(lambda: list(client.read_index("user-own"))))
+    assert isinstance(error_of(lambda: list(client.read_index("user-own"))), NotFoundError)
     assert "is an index" in str(error_of(lambda: client.get_stream("$idx-ce-cart")))
     feed = http("GET /streams/$all/filtered?context=streamid&type=regex&data=%5Ecart-item-(?![23])")[1]
     assert [entry["title"] for entry in feed["entries"]] == ["0@cart-item-1"], feed

@@ -167,7 +167,9 @@ impl ListArgs {
                     Err(error) => return Err(error.into()),
                 }
             }
-            // The index also lists deleted streams, which have no last event.
+            let is_last_batch = names.len() < LIST_BATCH;
+            // The index also lists metadata streams, and deleted streams, which have no last event.
+            names.retain(|name| !name.starts_with("$$"));
             let last_events = try_join_all(names.iter().map(|name| last_event(session, name))).await?;
             for (name, last) in names.iter().zip(last_events).filter_map(|(name, last)| Some((name, last?))) {
                 let Some(fewer) = remaining.checked_sub(1) else { return Ok(()) };
@@ -175,7 +177,7 @@ impl ListArgs {
                 let stream = json!({ "stream": name, "revision": last.event.stream_revision, "updated": last.created() });
                 session.output.print(&stream, || printable(name))?;
             }
-            if names.len() < LIST_BATCH {
+            if is_last_batch {
                 return Ok(());
             }
         }

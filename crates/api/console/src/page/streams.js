@@ -27,6 +27,9 @@ export const EVENTS = {
   Time: (event) => time(event.updated),
 };
 
+/** `$streams` also lists metadata streams. */
+const isUserStream = ({ title }) => !title.startsWith("$$", title.indexOf("@") + 1);
+
 const STREAMS = {
   // The title contains the stream name even if the first event was deleted or is a link.
   Stream: ({ title }) => streamLink(title.slice(title.indexOf("@") + 1)),
@@ -34,10 +37,10 @@ const STREAMS = {
 };
 
 /** Shows one page of a stream, newest first. */
-export function Feed({ title, stream, page, query, columns = EVENTS, actions, options }) {
+export function Feed({ title, stream, page, query, columns = EVENTS, actions, options, isListed = () => true }) {
   const state = useLoaded(() => backward(stream, query.from, PAGE, options), [], 5000);
   const older = state.data && linkedPageStart(state.data, "next");
-  return card(title, loaded(state, (feed) => table(feed.entries, columns, query.from || older ? "No entries on this page." : "No entries.")), actions,
+  return card(title, loaded(state, (feed) => table(feed.entries.filter(isListed), columns, query.from || older ? "No entries on this page." : "No entries.")), actions,
     query.from && button("Newest", () => go(page.name, { ...query, from: null })),
     older && button("Older", () => go(page.name, { ...query, from: older })));
 }
@@ -95,7 +98,7 @@ export function Streams({ page, query }) {
     return [
       heading("Streams", button("All events", () => go("streams", { stream: "$all" })), append("")),
       search("Stream name, $ce-CATEGORY or $et-TYPE", "", "Open", (text) => go("streams", { stream: text })),
-      h(Feed, { title: "Newest first", stream: "$streams", page, query, columns: STREAMS, options: UNRESOLVED }),
+      h(Feed, { title: "Newest first", stream: "$streams", page, query, columns: STREAMS, options: UNRESOLVED, isListed: isUserStream }),
     ];
   }
   const title = html`${anchor("Streams", "streams")} ${event ? streamLink(stream) : code(stream)}`;
