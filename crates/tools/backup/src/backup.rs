@@ -45,7 +45,7 @@ pub struct BackupArgs {
     /// new one is complete
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// Replace the file even if it is not a backup of the same cluster
+    /// Replace the file even if it is not an earlier backup of the same cluster
     #[arg(long)]
     overwrite: bool,
     /// Do not compress the backup
@@ -171,9 +171,15 @@ impl BackupArgs {
         {
             return Ok(());
         }
-        let contents = match Input::open(file)?.into_backup(None).map(|old| old.backup.source().cluster) {
-            Ok(cluster) if cluster == new.source().cluster => return Ok(()),
-            Ok(cluster) => format!("is a backup of another cluster, {cluster}"),
+        let contents = match Input::open(file)?.into_backup(None).map(|old| old.backup) {
+            Ok(old) if old.source().cluster != new.source().cluster => {
+                format!("is a backup of another cluster, {}", old.source().cluster)
+            }
+            // A cluster that was lost and bootstrapped again with the same settings has the same ID.
+            Ok(old) if old.meta().applied_index > new.meta().applied_index => {
+                format!("has more log entries than this backup, up to index {}", old.meta().applied_index)
+            }
+            Ok(_) => return Ok(()),
             Err(_) => "exists and is not a backup that this version can read".to_owned(),
         };
         let message = format!("{} {contents}; choose another name, or add --overwrite", file.display());

@@ -54,6 +54,8 @@ fn killed_member_is_dumped_and_backed_up_without_changing_its_directory() {
     assert!(
         run(&["backup", &partial, "--data-dir", &data_dir, "--before-index", &last]).contains("left out")
     );
+    let older = quorate(&["backup", &whole, "--data-dir", &data_dir, "--before-index", &last], &[]);
+    assert_eq!(older.status.code(), Some(8), "a backup with more data is not replaced: {older:?}");
     assert_fails(&["dump-log", &text(&dir)], &format!("but {data_dir} is"));
     assert!(read_tree(&member.data_dir) == before, "the directory was changed");
 
