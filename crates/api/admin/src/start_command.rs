@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use quorate_admin_wire::{Mode, NewMember};
 use quorate_replica::Member;
 
-use crate::config::AdminConfig;
+use crate::config::{AdminConfig, ColoniesPorts};
 use crate::status::client_urls;
 
 /// The parts of an `http://` or `https://` URL that consists of a host and a port.
@@ -107,7 +107,7 @@ pub(crate) fn build(
             return StartCommand { command: native(new, members), notes };
         }
         Mode::Colonies => {
-            notes.push("Set the same COLONIES_... variables as on the other servers.".to_owned());
+            notes.push("Add --insecure or the TLS flags, and the COLONIES_... variables, as on the other servers.".to_owned());
             colonies(config, new, members, own_name)
         }
         Mode::EventStore => eventstore(new, members),
@@ -172,7 +172,9 @@ fn server(new: &NewMember, members: &[Member]) -> String {
 
 fn colonies(config: &AdminConfig, new: &NewMember, members: &[Member], own_name: &str) -> String {
     let ports_of = |name: &str| {
-        config.colonies_ports.get(name).or(config.colonies_ports.get(own_name)).copied().unwrap_or_default()
+        let known = config.colonies_ports.get(name).or(config.colonies_ports.get(own_name));
+        let known = known.copied().unwrap_or_default();
+        ColoniesPorts { api: new.colonies_port.filter(|_| name == new.name).unwrap_or(known.api), ..known }
     };
     let entry = |member: &Member| {
         let (peer, ports) = (SplitUrl::first(&member.peer_urls), ports_of(&member.name));

@@ -75,6 +75,9 @@ struct Addresses {
     /// The URLs at which clients reach it [default: its host, with the port of the others].
     #[arg(long, value_name = "URL,...", value_delimiter = ',')]
     client_urls: Vec<String>,
+    /// The port of a Colonies server's own API [default: that of the others].
+    #[arg(long, value_name = "PORT")]
+    colonies_port: Option<u16>,
     /// Add it as a learner, which does not vote.
     #[arg(long)]
     learner: bool,
@@ -82,8 +85,8 @@ struct Addresses {
 
 impl Addresses {
     fn into_request(self, name: String) -> NewMember {
-        let Self { host, peer_urls, client_urls, learner } = self;
-        NewMember { name, host, peer_urls, client_urls, is_learner: learner }
+        let Self { host, peer_urls, client_urls, colonies_port, learner } = self;
+        NewMember { name, host, peer_urls, client_urls, colonies_port, is_learner: learner }
     }
 }
 

@@ -239,12 +239,15 @@ impl Config {
         let ports = |server: colonies::ServerPorts| {
             (server.name, ColoniesPorts { relay: server.relay, api: server.api })
         };
+        let colonies = self.colonies_config();
+        // A single server has no list of servers.
+        let own = (self.name.clone(), ColoniesPorts { relay: 0, api: colonies.advertised.port });
         AdminConfig {
             mode,
             requires_auth: self.eventstore.admin_password.is_some(),
             trusts_local_clients: is_open && !self.peer_tls().requires_client_certs(),
             bcrypt_cost: self.auth.bcrypt_cost,
-            colonies_ports: self.colonies_config().servers.into_iter().map(ports).collect(),
+            colonies_ports: [own].into_iter().chain(colonies.servers.into_iter().map(ports)).collect(),
         }
     }
 

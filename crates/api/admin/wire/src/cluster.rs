@@ -123,6 +123,8 @@ pub struct NewMember {
     pub host: Option<String>,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
+    /// The port of a Colonies server's own API, which is not among its client URLs.
+    pub colonies_port: Option<u16>,
     pub is_learner: bool,
 }
 

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::{binary, curl, quorate, scratch};
 
-/// A Colonies key that is not from the documentation of Colonies.
+/// The ID of a Colonies key that is not from the documentation of Colonies, and that key.
+const SERVER_ID: &str = "16279109b7e4a5bb2e003d185777aa4266b82edfb221dbe0ca73992a68dc8543";
 const SERVER_KEY: &str = "1111111111111111111111111111111111111111111111111111111111111111";
 
 /// An operator's shell: the variables that select a cluster and its credentials.
@@ -82,7 +83,7 @@ fn start(dir: &Path, name: &str, line: &str) -> Process {
 
 /// Checks what every mode has in common, on a cluster of one member whose client port is `port`. The second member
 /// gets the ports `port + 2` and `port + 3`, and `settings` before and after the printed command.
-fn check_mode(operator: &Operator, dir: &Path, port: u16, name: &str, settings: (&str, &str)) -> Process {
+fn check_mode(operator: &Operator, dir: &Path, port: u16, member: &str, settings: (&str, &str)) -> Process {
     operator.wait_for_members(1);
     for path in ["/livez", "/readyz"] {
         assert_eq!(
@@ -95,12 +96,13 @@ fn check_mode(operator: &Operator, dir: &Path, port: u16, name: &str, settings: 
     assert_eq!(operator.json("user show ann")["has_password"], true);
     let urls =
         format!("--client-urls http://127.0.0.1:{} --peer-urls http://127.0.0.1:{}", port + 2, port + 3);
-    let added = operator.json(&format!("member add {name} {urls}"));
+    let added = operator.json(&format!("member add {member} {urls}"));
     let command = added["start_command"].as_str().expect("a start command is printed");
     let second = start(dir, "second", &format!("{} {command} {}", settings.0, settings.1));
     operator.wait_for_members(2);
     assert!(operator.run("doctor").contains("problems: 0"));
     assert!(operator.run("audit").contains("user.add"));
+    let name = member.split(' ').next().expect("the name comes first");
     operator.fails(&format!("member remove {name}"), ErrorCode::NotConfirmed);
     second
 }
@@ -199,10 +201,8 @@ fn a_balsa_node_requires_its_token() {
 #[test]
 fn a_colonies_server_requires_its_key_and_is_unhealthy_without_a_quorum() {
     let ((_guard, dir), port) = (scratch(), free_ports(6));
-    let id = Operator(Vec::new()).run(&format!("colonies security id --prvkey {SERVER_KEY}"));
-    let id =
-        id.split(|c: char| !c.is_ascii_hexdigit()).find(|word| word.len() == 64).expect("an ID is printed");
-    let variables = format!("COLONIES_SERVER_ID={id}");
+    
+    let variables = format!("COLONIES_SERVER_ID={SERVER_ID}");
     let ports = format!("--port {port} --etcdpeerport {} --etcdclientport {}", port + 1, port + 4);
     let line = format!(
         "{variables} quorate colonies server start --insecure --etcdname s1 --etcddatadir data {ports}"
@@ -212,10 +212,9 @@ fn a_colonies_server_requires_its_key_and_is_unhealthy_without_a_quorum() {
     let health = || http_get(&address, "/health").map(|(status, _)| status).ok();
     wait_until("the server has an owner", || health() == Some(200))
         .unwrap_or_else(|_| panic!("{}", first.output()));
-    let (anonymous, flags) =
-        (Operator::at(&address), format!("--insecure --etcddatadir data --port {}", port + 5));
+    let (anonymous, member) = (Operator::at(&address), format!("s2 --colonies-port {}", port + 5));
     let owner = anonymous.with("COLONIES_SERVER_PRVKEY", SERVER_KEY);
-    let mut second = check_mode(&owner, &dir, port, "s2", (&variables, &flags));
+    let mut second = check_mode(&owner, &dir, port, &member, (&variables, "--insecure --etcddatadir data"));
     assert_eq!(["backup", "members", "users"].map(|path| post_status(port, path, &[])), [401; 3]);
     anonymous
         .with("COLONIES_SERVER_PRVKEY", &"2".repeat(64))
