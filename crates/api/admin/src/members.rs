@@ -115,15 +115,18 @@ impl AdminState {
     /// Checks that a new Colonies server will not be told to use the API port of another one on its host.
     fn check_colonies_port(&self, new: &NewMember, members: &[Member]) -> Result<(), AdminError> {
         let host = |urls: &[String]| urls.iter().find_map(|url| Some(SplitUrl::parse(url)?.host.to_owned()));
-        let is_host_shared =
-            members.iter().any(|member| member.name != new.name && host(&member.peer_urls) == host(&new.peer_urls));
+        let is_host_shared = members
+            .iter()
+            .any(|member| member.name != new.name && host(&member.peer_urls) == host(&new.peer_urls));
         let is_port_known = new.colonies_port.is_some() || self.config.colonies_ports.contains_key(&new.name);
         match self.config.mode {
             Mode::Colonies if is_host_shared && !is_port_known => {
                 Err(invalid("another server runs on this host, so the new one needs its own --colonies-port"))
             }
             Mode::Colonies => Ok(()),
-            _ if new.colonies_port.is_some() => Err(invalid("--colonies-port applies only to 'quorate colonies'")),
+            _ if new.colonies_port.is_some() => {
+                Err(invalid("--colonies-port applies only to 'quorate colonies'"))
+            }
             _ => Ok(()),
         }
     }

@@ -107,7 +107,10 @@ pub(crate) fn build(
             return StartCommand { command: native(new, members), notes };
         }
         Mode::Colonies => {
-            notes.push("Add --insecure or the TLS flags, and the COLONIES_... variables, as on the other servers.".to_owned());
+            notes.push(
+                "Add --insecure or the TLS flags, and the COLONIES_... variables, as on the other servers."
+                    .to_owned(),
+            );
             colonies(config, new, members, own_name)
         }
         Mode::EventStore => eventstore(new, members),

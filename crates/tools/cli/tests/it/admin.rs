@@ -201,7 +201,7 @@ fn a_balsa_node_requires_its_token() {
 #[test]
 fn a_colonies_server_requires_its_key_and_is_unhealthy_without_a_quorum() {
     let ((_guard, dir), port) = (scratch(), free_ports(6));
-    
+
     let variables = format!("COLONIES_SERVER_ID={SERVER_ID}");
     let ports = format!("--port {port} --etcdpeerport {} --etcdclientport {}", port + 1, port + 4);
     let line = format!(

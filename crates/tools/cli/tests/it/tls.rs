@@ -260,12 +260,7 @@ fn ctl_presents_its_certificate_and_verifies_the_member() {
     let info = quorate(&["cluster", "info"], &variables);
     assert!(String::from_utf8_lossy(&info.stdout).contains("serving"), "{info:?}");
     for (ca, certificate, reason) in [
-        (
-            &ca.file,
-            &[][..],
-            "the member rejected the client certificate: connection error: received fatal alert: \
-             CertificateRequired",
-        ),
+        (&ca.file, &[][..], "[client-certificate-required]"),
         (&untrusted.file, &certificate[..], "TLS: invalid peer certificate: UnknownIssuer"),
     ] {
         let bad = ctl(ca, certificate);
