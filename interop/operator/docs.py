@@ -269,7 +269,7 @@ def admin_cli(page):
     page.wait("quorate status --wait 9s")
     page.run("quorate status", expect="3 of 3 voters")
     page.run("context set", expect="production")
-    [command] = re.findall(r"quorate server .*", page.run("member add"))
+    [command] = re.findall(r"quorate server .*", page.run("member list"))
     start(command.strip())
     page.wait("quorate status --wait 9s | grep learner")
     page.run("member promote", expect="Removed member m4")
