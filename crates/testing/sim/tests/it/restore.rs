@@ -31,7 +31,11 @@ fn write_restored_data(disk: &Arc<dyn Disk>) {
 
 #[test]
 fn interrupted_first_start_is_repeated_with_any_settings_and_keeps_the_data() {
-    let config = quorate_wal::Config { segment_size_bytes: 256 << 10, ..quorate_wal::Config::default() };
+    let config = quorate_wal::Config {
+        segment_size_bytes: 256 << 10,
+        payload_bytes_max: 4096,
+        ..quorate_wal::Config::default()
+    };
     let mut repeats = 0;
     for seed in 0..100 {
         let (mut rng, sim_disk) =
