@@ -170,6 +170,8 @@ impl Migration {
         let mut last_position = progress.last_position;
         if number == 0 {
             super::system_projections::copy_settings(source, target).await?;
+            let progress = imports.get_progress(Empty {}).await.map_err(MigrationRpcError::from_target)?;
+            last_position = progress.into_inner().last_position;
         }
         let end = AllStreamReader::read(source, AllOption::End(Empty {})).await?.next().await?;
         let end = end.map_or(1, |last| last.commit_position.max(1));
