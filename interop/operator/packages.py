@@ -114,7 +114,7 @@ def deb():
         "cat line >> /etc/quorate/quorate.env"
     )
     m1("systemctl start quorate")
-    m1("quorate backup events.backup --from http://127.0.0.1:2113")
+    m1("quorate backup events.backup --from http://admin:changeit@127.0.0.1:2113")
 
 
 def production_setup():

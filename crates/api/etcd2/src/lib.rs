@@ -90,6 +90,8 @@ pub struct Config {
     pub request_timeout: Duration,
     /// Whether a client without other credentials is authenticated as the user named in its certificate.
     pub client_cert_auth: bool,
+    /// Whether the server admits no clients until it has enabled the authentication of this API.
+    pub is_gated: bool,
     /// The memory budget for request bodies.
     pub bodies: BodyBudget,
 }
@@ -110,6 +112,7 @@ impl Config {
             quota_bytes: quota::QUOTA_BYTES_DEFAULT,
             request_timeout: Duration::from_secs(300),
             client_cert_auth: false,
+            is_gated: false,
             bodies: BodyBudget::default(),
         }
     }
@@ -251,7 +254,9 @@ impl Api for Etcd2Api {
         let shared = Arc::clone(&self.shared);
         if !shared.tasks_started.swap(true, Ordering::Relaxed) {
             tokio::spawn(Arc::clone(&shared).set_initial_index());
-            tokio::spawn(warn_if_unprotected(Arc::downgrade(&shared), shared.handle.visible()));
+            if !shared.config.is_gated {
+                tokio::spawn(warn_if_unprotected(Arc::downgrade(&shared), shared.handle.visible()));
+            }
             if let Some(events) = shared.config.history_events {
                 tokio::spawn(Arc::clone(&shared).set_history_window(events));
             }

@@ -238,12 +238,19 @@ impl AuthenticationBootstrap {
         Ok(())
     }
 
-    /// Gives the etcd v2 API a root user with the current password of the shared one, and no guest access.
+    /// Gives the etcd v2 API an administrator with the current password of the shared one, and no guest access.
     async fn next_etcd2_step(&self) -> Result<(), BootstrapError> {
-        let (state, shared_hash, root, guest) = {
+        let (state, name, shared_hash, root, guest) = {
             let tables = self.handle.store().read();
-            let shared_hash = accounts::user(&tables, ROOT).and_then(|root| root.password);
-            (tree::auth_state(&tables), shared_hash, tree::user(&tables, ROOT), tree::role(&tables, GUEST))
+            // A cluster that Event Store's accounts have bootstrapped has no user named root.
+            let names = std::iter::once(ROOT.to_owned()).chain(accounts::user_names(&tables));
+            let administrator = names.filter_map(|name| accounts::user(&tables, &name)).find(|user| {
+                user.password.is_some() && !user.is_disabled && user.roles.iter().any(|role| role == ROOT)
+            });
+            let (name, shared_hash) =
+                administrator.map_or_else(|| (ROOT.to_owned(), None), |user| (user.name, user.password));
+            let root = tree::user(&tables, &name);
+            (tree::auth_state(&tables), name, shared_hash, root, tree::role(&tables, GUEST))
         };
         if state.enabled {
             return Ok(());
@@ -261,7 +268,7 @@ impl AuthenticationBootstrap {
                 Some(hash) => hash,
                 None => self.hash_root_password().await?,
             };
-            AuthChange::PutUser(tree::User { name: ROOT.to_owned(), password, roles: None })
+            AuthChange::PutUser(tree::User { name, password, roles: Some(vec![ROOT.to_owned()]) })
         } else if guest.is_none_or(|guest| grants(&guest.read) || grants(&guest.write)) {
             AuthChange::PutRole(tree::Role { name: GUEST.to_owned(), read: None, write: None })
         } else {

@@ -52,6 +52,7 @@ fn api(handle: &MemberHandle, validated: &ValidatedConfig, config: Config) -> Ar
         request_bytes_max: member.request_bytes_max,
         client_cert_auth: validated.config.client_tls.client_cert_auth,
         initial_index: if config.dialect == Dialect::V2 { V2_INITIAL_INDEX } else { 0 },
+        is_gated: validated.config.authentication.is_some(),
         bodies: validated.bodies.clone(),
         ..config
     };

@@ -77,6 +77,7 @@ impl MachinePorts {
         let config = etcd2::Config {
             name: name.clone(),
             request_bytes_max: server.config.member.request_bytes_max,
+            is_gated: server.config.authentication.is_some(),
             bodies: server.bodies.clone(),
             ..config.api.clone()
         };

@@ -297,6 +297,27 @@ fn printed_eventstore_configuration_starts_the_same_member() {
 }
 
 #[test]
+fn an_eventstore_cluster_gains_the_etcd_apis_with_its_own_administrator() {
+    let ((_guard, dir), port) = (scratch(), free_ports(3));
+    let shared =
+        format!("--data-dir={} --auth-bcrypt-cost=4 --peer-listen={port}", dir.join("data").display());
+    let start = |flags: String, variables: &[(&str, &str)]| {
+        let events = format!("--eventstore-listen={} --eventstore-max-append-size=1MiB", port + 1);
+        let line = format!("start {shared} {events} {flags}");
+        let mut member = spawn(&line.split_whitespace().collect::<Vec<_>>(), variables, &dir.join("log"));
+        member.wait_for_output(READY).expect("the member becomes ready");
+        member
+    };
+    let passwords = [("QUORATE_EVENTSTORE_ADMIN_PASSWORD", "a"), ("QUORATE_EVENTSTORE_OPS_PASSWORD", "o")];
+    terminate(start("--apis=eventstore".to_owned(), &passwords));
+    let member =
+        start(format!("--apis=eventstore,etcd3,etcd2 --auth-required --etcd3-listen={}", port + 2), &[]);
+    let url = format!("http://127.0.0.1:{}/v2/keys/", port + 2);
+    assert_eq!([curl(&[&url]).0, curl(&[&url, "-uadmin:a"]).0], [401, 200]);
+    assert!(!member.output().contains("anyone can read"), "{}", member.output());
+}
+
+#[test]
 fn printed_colonies_configuration_starts_the_same_member() {
     let ((_guard, dir), port) = (scratch(), free_ports(3));
     let line = format!(

@@ -91,6 +91,7 @@ pub fn etcd2(
         initial_cluster_token: _,
         request_bytes_max: _,
         client_cert_auth: _,
+        is_gated: _,
         bodies: _,
     } = api;
     let etcd2::peer::ClusterSettings { active_size, promote_delay_seconds, sync_interval_seconds } =
