@@ -63,7 +63,7 @@ fn has_quorate_entries(names: &BTreeSet<String>) -> bool {
 
 /// Returns whether an entry of a data directory shows that a member of Quorate or etcd has used it.
 pub(crate) fn is_member_data(name: &str) -> bool {
-    matches!(name, "joining" | "wal" | "member" | "taken-over") || name.starts_with("store-")
+    matches!(name, "joining" | "new-cluster" | "wal" | "member" | "taken-over") || name.starts_with("store-")
 }
 
 /// Rejects the database of an Event Store or KurrentDB server. A node cannot read it, and would otherwise
@@ -144,6 +144,12 @@ pub fn etcd_data_error(dir: &Path, etcd_version: &'static str, mode: &'static st
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn committed_copy_counts_as_member_data_before_it_is_moved_into_place() {
+        assert!(is_member_data("new-cluster"));
+        assert!(!is_member_data("new-cluster.tmp"));
+    }
 
     #[test]
     fn directory_kind_is_detected_from_its_entries() {

@@ -124,7 +124,7 @@ pub(super) fn finish_replacement(dir: &Path, wal_dir: Option<&Path>) -> Result<(
     let wal_dir = separate_wal_dir(dir, wal_dir);
     let replace = || {
         if committed.join(REPLACE_FILE).exists() {
-            wal_dir.into_iter().chain([dir]).try_for_each(remove_old_entries)?;
+            wal_dir.into_iter().chain([dir]).try_for_each(|dir| remove_old_entries(dir, wal_dir))?;
             fs::remove_file(committed.join(REPLACE_FILE))?;
             sync_dir(&committed)?;
         }
@@ -142,11 +142,18 @@ fn remove_staging_dirs(dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     wal_dir.into_iter().chain([dir]).try_for_each(|dir| remove(&dir.join(STAGING_DIR)))
 }
 
-fn remove_old_entries(dir: &Path) -> io::Result<()> {
+/// Removes the old member's entries from `dir`, except for one that contains `wal_dir`. The WAL directory may be
+/// `<data directory>/wal`, and it holds the new WAL.
+fn remove_old_entries(dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
+    let wal_dir = wal_dir.map(fs::canonicalize).transpose()?;
+    let contains_wal_dir = |path: &Path| {
+        fs::canonicalize(path)
+            .is_ok_and(|path| wal_dir.as_ref().is_some_and(|wal_dir| wal_dir.starts_with(path)))
+    };
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let is_old = |name: &str| name.starts_with("store-") || OLD_ENTRIES.contains(&name);
-        if entry.file_name().to_str().is_some_and(is_old) {
+        if entry.file_name().to_str().is_some_and(is_old) && !contains_wal_dir(&entry.path()) {
             remove(&entry.path())?;
         }
     }
@@ -179,6 +186,27 @@ pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn create_files(dir: &Path, files: &[&str]) {
+        for path in files.iter().map(|file| dir.join(file)) {
+            fs::create_dir_all(path.parent().expect("it has a parent")).expect("the parent is created");
+            File::create(path).expect("the file is created");
+        }
+    }
+
+    #[test]
+    fn replacement_keeps_the_new_wal_if_the_wal_directory_is_inside_the_data_directory() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        create_files(dir.path(), &["wal/wal/old", "store-2/old"]);
+        create_files(
+            dir.path(),
+            &["wal/new-cluster.tmp/wal/new", "new-cluster/store-1/new", "new-cluster/replace"],
+        );
+        finish_replacement(dir.path(), Some(&dir.path().join("wal"))).expect("the replacement completes");
+        let exists = |file: &&str| dir.path().join(file).exists();
+        assert!(["wal/wal/new", "store-1/new"].iter().all(exists));
+        assert!(!["wal/wal/old", "store-2", "wal/new-cluster.tmp", "new-cluster"].iter().any(exists));
+    }
+
     #[test]
     fn replacement_is_completed_from_every_point_after_the_commit() {
         let staged = ["new-cluster/wal/new", "new-cluster/store-1/new"];
@@ -191,10 +219,8 @@ mod tests {
         ];
         for files in crash_states {
             let dir = tempfile::tempdir().expect("a temporary directory can be created");
-            for path in files.iter().chain(&["protocol"]).map(|file| dir.path().join(file)) {
-                fs::create_dir_all(path.parent().expect("it has a parent")).expect("the parent is created");
-                File::create(path).expect("the file is created");
-            }
+            create_files(dir.path(), files);
+            create_files(dir.path(), &["protocol"]);
             finish_replacement(dir.path(), None).expect("the replacement completes");
             let exists = |file: &&str| dir.path().join(file).exists();
             assert!(["wal/new", "store-1/new", "protocol"].iter().all(exists), "{files:?}");

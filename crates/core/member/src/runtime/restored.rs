@@ -1,8 +1,8 @@
 //! Writes restored data, and decides what a member's first start does with it. See `opening/restored.rs`.
 //!
 //! Before its first start, a member asks its configured peers which cluster they belong to. That catches the
-//! mistakes that would otherwise leave two clusters running, or an empty one next to the restored data. Peers
-//! that are not running yet cannot tell, so the later of two conflicting members is the one that refuses.
+//! mistakes that would otherwise leave two clusters running, or an empty one next to the restored data. Only
+//! running peers respond, so of two conflicting members, the one that starts later refuses to start.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -21,8 +21,8 @@ pub enum StopReason {
     Requested,
     /// The member was removed from the cluster.
     Removed,
-    /// The member left the cluster that it bootstrapped alone, to merge into another, or its data directory
-    /// is a copy that all nodes bootstrap a new cluster from.
+    /// The member is switching to another cluster. Either it bootstrapped alone and merges into that cluster, or
+    /// all nodes have a copy of the same data directory and bootstrap a new cluster from it.
     /// [`RunningMember::resume`] continues in the new cluster.
     Merged,
     /// The member cannot continue, for the given reason.

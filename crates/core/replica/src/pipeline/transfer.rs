@@ -7,7 +7,7 @@
 //!   this member's identity.
 //! - Partial snapshots of abandoned transfers and earlier store generations are eventually deleted.
 //! - A member never fetches a snapshot that has been through fewer erasures than its own store, because it may
-//!   have reported that it holds none of that data. The sender needs no quorum to catch up.
+//!   have reported that it holds none of that data. It waits until the sender has finished that erasure.
 //! - The receiver limits the number of chunks in flight, so neither side's memory use grows with the
 //!   snapshot.
 

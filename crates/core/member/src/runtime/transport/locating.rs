@@ -31,7 +31,7 @@ use crate::runtime::ownership::{MOVED_FILE, configured_size, is_name_taken, mark
 
 /// The interval at which a member that has just started checks for a leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The same interval for a member that has had a leader.
+/// The interval at which a member that has had a leader checks whether it still has one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
 const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
@@ -154,7 +154,8 @@ impl Locator {
         self.own_entry().is_some_and(|own| !shares_url(&own.peer_urls, &self.state.advertised_urls))
     }
 
-    /// With a leader, records an address that the peers accepted without the log. Returns false to be retried.
+    /// Commits this member's new address if it got a leader without a move, as a sole voter or after an operator's
+    /// confirmation. Returns false if the caller must try again.
     async fn record_own_address(&self) -> bool {
         if !self.is_displaced() {
             return true;
@@ -189,7 +190,7 @@ impl Locator {
         other.cluster == own.cluster && other.member != own.member
     }
 
-    /// Asks all `urls` who they are, and adopts the newer addresses that members of this cluster report.
+    /// Requests a location report from each of `urls`, and adopts the newer addresses that members of this cluster report.
     async fn locate(&self, urls: impl IntoIterator<Item = String>) -> Vec<LocatedProcess> {
         let ask = |url: String| {
             let tls = self.state.tls.clone();

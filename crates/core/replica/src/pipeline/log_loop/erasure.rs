@@ -1,4 +1,4 @@
-//! Leads this member through an erasure, and reports its completion in the log.
+//! Coordinates this member's part of an erasure, and reports its completion in the log.
 //!
 //! The store erases its own files in the background. Meanwhile the log writer replaces the files of the WAL,
 //! for which the log must be compacted. The transfer stage then confirms that the store is done and that no
