@@ -126,6 +126,7 @@ impl FirstStart {
                 return Ok(Self::default());
             }
             config.data_dir.as_deref().map_or(Ok(()), check_not_misplaced)?;
+            config.data_dir.as_deref().map_or(Ok(()), check_no_data_nearby)?;
             let bootstraps = config.initial_state == InitialState::New && config.join.is_none();
             let peers = if bootstraps { ask(config, configured_urls(config))? } else { Vec::new() };
             return Ok(Self { peers, ..Self::default() });
@@ -207,7 +208,8 @@ impl FirstStart {
     }
 
     /// Makes a member without data join its peers if they were bootstrapped with data. Its own bootstrap would
-    /// create a second, empty cluster with the same members.
+    /// create a second, empty cluster with the same members. If their cluster has no place for it, for example
+    /// after force-new-cluster, it refuses to start.
     fn follow_restored_peer(&self, config: &Config, disks: &Disks) -> Result<(), StartError> {
         if self.peers.is_empty() || holds_data(config, disks)? {
             return Ok(());
@@ -219,9 +221,18 @@ impl FirstStart {
         let has_other_data = |report: &&MemberListReport| {
             report.cluster != ordinary_id(&mut configured.iter())
                 && report.cluster != ordinary_id(&mut report.members.iter())
-                && report.members.iter().flat_map(|member| &member.peer_urls).collect::<BTreeSet<_>>() == urls
         };
-        let Some(report) = self.peers.iter().find(has_other_data) else { return Ok(()) };
+        let has_same_urls = |report: &&MemberListReport| {
+            report.members.iter().flat_map(|member| &member.peer_urls).collect::<BTreeSet<_>>() == urls
+        };
+        let omits_me =
+            |report: &&MemberListReport| !report.members.iter().any(|member| has_own_url(config, member));
+        let with_data = || self.peers.iter().filter(has_other_data);
+        let Some(report) = with_data().find(has_same_urls) else {
+            return with_data().find(omits_me).map_or(Ok(()), |report| {
+                Err(StartError::PeerInOtherCluster { peer: describe_reporter(report), cluster: report.cluster })
+            });
+        };
         let Some(me) = report.members.iter().find(|member| has_own_url(config, member)) else {
             return Ok(());
         };
@@ -335,4 +346,23 @@ fn check_not_misplaced(dir: &Path) -> Result<(), RestoredDataError> {
         );
     }
     Ok(())
+}
+
+/// Refuses a new data directory that confuses `X` with `X/data`, which is the layout of `quorate init` and the
+/// packages. If all members made that mistake, they would bootstrap an empty cluster. Other names are not
+/// checked, because operators move old data into subdirectories on purpose.
+fn check_no_data_nearby(dir: &Path) -> Result<(), StartError> {
+    let has_store = |dir: &PathBuf| {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let is_store = |name: &str| {
+            name.strip_prefix("store-").is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
+        };
+        entries.take(ENTRIES_SEARCHED_MAX).any(|entry| entry.file_name().to_str().is_some_and(is_store))
+    };
+    let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let above = dir.parent().filter(|_| dir.ends_with("data")).map(Path::to_owned);
+    match above.into_iter().chain([dir.join("data")]).find(has_store) {
+        Some(found) if !has_store(&dir) => Err(StartError::DataNearby { dir, found }),
+        _ => Ok(()),
+    }
 }

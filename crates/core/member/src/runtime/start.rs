@@ -102,6 +102,24 @@ pub enum StartError {
     )]
     MajorityRunning,
     #[error(
+        "force-new-cluster would create a second cluster: member {reporter} is running and has removed this \
+         member, for example by forcing a new cluster itself. Use the flag on one member only, and add the \
+         others to it with 'quorate member add'. To keep this member's data instead, stop that cluster first"
+    )]
+    ForcedAfterRemoval { reporter: MemberId },
+    #[error(
+        "the configured peer {peer} already runs the cluster {cluster}, which does not include this member; \
+         bootstrapping would create a second, empty cluster. Add this member with 'quorate member add', and \
+         start it with the printed command. To bootstrap a new cluster, stop that peer first"
+    )]
+    PeerInOtherCluster { peer: String, cluster: ClusterId },
+    #[error(
+        "the data directory {} has no data, but {} contains a member's data; start the member with that \
+         directory, or move that data away to start without it",
+        .dir.display(), .found.display()
+    )]
+    DataNearby { dir: std::path::PathBuf, found: std::path::PathBuf },
+    #[error(
         "this node is configured to run alone, but its data directory and address are those of a member of a \
          running cluster; configure the cluster's size and nodes, or use a copy at another address"
     )]
@@ -260,7 +278,20 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
     let responses = joiner::fetch_member_lists(config, &members)?;
     let is_majority_running =
         running_majority_lists_member(&responses, identity, &config.advertise_peer_urls);
-    if is_majority_running { Err(StartError::MajorityRunning) } else { Ok(()) }
+    if is_majority_running {
+        return Err(StartError::MajorityRunning);
+    }
+    // A copy of the directory may be opened at another address, where the cluster's clients do not find it.
+    let is_at_own_address = members
+        .get(identity.member)
+        .is_some_and(|me| me.peer_urls.iter().any(|url| config.advertise_peer_urls.contains(url)));
+    let removal = responses
+        .iter()
+        .find(|report| report.cluster == identity.cluster && report.members.was_removed(identity.member));
+    match removal {
+        Some(report) if is_at_own_address => Err(StartError::ForcedAfterRemoval { reporter: report.reporter }),
+        _ => Ok(()),
+    }
 }
 
 /// Makes a new single-member cluster of a directory that comes from a larger one.

@@ -135,6 +135,57 @@ fn force_new_cluster_on_a_stale_member_does_not_remove_a_running_majority() {
 }
 
 #[test]
+fn second_member_does_not_force_a_cluster_beside_the_recovered_one() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 2).expect("the members start");
+    let [first, second] = &mut cluster.members[..] else { panic!("the cluster has two members") };
+    first.kill();
+    second.kill();
+    first.start_with(&["--force-new-cluster"]).expect("the process starts");
+    first.wait_ready().expect("the member serves as a single-member cluster");
+    second.start_with(&["--force-new-cluster"]).expect("the process starts");
+    assert_exits_with(second, "force-new-cluster would create a second cluster");
+}
+
+#[test]
+fn empty_member_does_not_bootstrap_beside_a_restored_cluster_that_omits_it() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 2).expect("the members start");
+    let [first, second] = &mut cluster.members[..] else { panic!("the cluster has two members") };
+    let (backup, data_dir) = (dir.join("all.backup"), first.data_dir.clone());
+    let [backup, data_dir] = [&backup, &data_dir].map(|path| path.to_str().expect("the path is UTF-8"));
+    let output = quorate(&["backup", backup], &[("QUORATE_ENDPOINTS", first.client.as_str())]);
+    assert!(output.status.success(), "{output:?}");
+    lose_data_dir(first);
+    lose_data_dir(second);
+    let output = quorate(&["restore", backup, "--data-dir", data_dir], &[]);
+    assert!(output.status.success(), "{output:?}");
+    first.start_with(&["--force-new-cluster"]).expect("the process starts");
+    first.wait_ready().expect("the member serves as a single-member cluster");
+    second.start().expect("the process starts");
+    assert_exits_with(second, "bootstrapping would create a second, empty cluster");
+}
+
+#[test]
+fn member_does_not_start_empty_above_or_below_its_data() {
+    let (_guard, dir) = scratch();
+    let mut cluster = Cluster::start(binary(), &dir, 1).expect("the member starts");
+    let member = &mut cluster.members[0];
+    member.kill();
+    let outer = member.data_dir.clone();
+    let inner = outer.join("data");
+    member.start_with(&["--data-dir", inner.to_str().expect("the path is UTF-8")]).expect("it starts");
+    assert_exits_with(member, "contains a member's data");
+
+    let aside = dir.join("aside");
+    std::fs::rename(&outer, &aside).expect("the data can be moved");
+    std::fs::create_dir(&outer).expect("the directory can be created");
+    std::fs::rename(&aside, &inner).expect("the data can be moved");
+    member.start().expect("the process starts");
+    assert_exits_with(member, "contains a member's data");
+}
+
+#[test]
 fn force_new_cluster_requires_data() {
     let (_guard, dir) = scratch();
     let mut cluster =
