@@ -230,7 +230,10 @@ impl FirstStart {
         let with_data = || self.peers.iter().filter(has_other_data);
         let Some(report) = with_data().find(has_same_urls) else {
             return with_data().find(omits_me).map_or(Ok(()), |report| {
-                Err(StartError::PeerInOtherCluster { peer: describe_reporter(report), cluster: report.cluster })
+                Err(StartError::PeerInOtherCluster {
+                    peer: describe_reporter(report),
+                    cluster: report.cluster,
+                })
             });
         };
         let Some(me) = report.members.iter().find(|member| has_own_url(config, member)) else {
@@ -355,7 +358,8 @@ fn check_no_data_nearby(dir: &Path) -> Result<(), StartError> {
     let has_store = |dir: &PathBuf| {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
         let is_store = |name: &str| {
-            name.strip_prefix("store-").is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
+            name.strip_prefix("store-")
+                .is_some_and(|id| id.len() == 16 && u64::from_str_radix(id, 16).is_ok())
         };
         entries.take(ENTRIES_SEARCHED_MAX).any(|entry| entry.file_name().to_str().is_some_and(is_store))
     };

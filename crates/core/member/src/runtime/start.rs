@@ -289,7 +289,9 @@ fn check_majority_is_lost(config: &Config, disks: &Disks) -> Result<(), StartErr
         .iter()
         .find(|report| report.cluster == identity.cluster && report.members.was_removed(identity.member));
     match removal {
-        Some(report) if is_at_own_address => Err(StartError::ForcedAfterRemoval { reporter: report.reporter }),
+        Some(report) if is_at_own_address => {
+            Err(StartError::ForcedAfterRemoval { reporter: report.reporter })
+        }
         _ => Ok(()),
     }
 }
