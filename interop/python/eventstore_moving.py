@@ -33,12 +33,12 @@ def wait_until(holds):
         time.sleep(0.1)
 
 
-def scavenge():
+def http(path, body=None):
     url = urlsplit(sys.argv[1])
     [ca_file] = parse_qs(url.query).get("tlsCaFile", [None])
     headers = {"Authorization": "Basic " + base64.b64encode(f"{url.username}:{url.password}".encode()).decode()}
-    address = f"{'https' if ca_file else 'http'}://{url.hostname}:{url.port}/admin/scavenge"
-    urlopen(Request(address, b"", headers), context=ssl.create_default_context(cafile=ca_file))
+    address = f"{'https' if ca_file else 'http'}://{url.hostname}:{url.port}{path}"
+    return urlopen(Request(address, body, headers), context=ssl.create_default_context(cafile=ca_file)).read().decode()
 
 
 def fill():
@@ -47,7 +47,7 @@ def fill():
     CLIENT.set_stream_metadata("cut", metadata={"$tb": 5, "own": 1})
     CLIENT.set_stream_metadata("counted", metadata={"$maxCount": 3})
     CLIENT.delete_stream("revived", current_version=ANY)
-    scavenge()
+    http("/admin/scavenge", b"")
     wait_until(lambda: sum(one.stream_name == "cut" for one in CLIENT.read_all()) == 4)
     for _ in range(2):
         append("order-1", 600)
@@ -95,6 +95,10 @@ def show():
 def go_on():
     append("cut", 1, expected=8)
     assert [one.stream_position for one in CLIENT.get_stream("cut")] == [5, 6, 7, 8, 9]
+    # The lag counts events, and not the gap in the positions before the first new one.
+    series = 'quorate_persistent_subscription_events_behind{group="filtered"'
+    (behind,) = [int(line.split()[-1]) for line in http("/metrics").splitlines() if line.startswith(series)]
+    assert 0 < behind < 100_000, behind
     with CLIENT.read_subscription_to_stream("workers", "order-2") as consumer:
         assert next(consumer).stream_position == 4
     with CLIENT.read_subscription_to_all("filtered") as consumer:

@@ -89,10 +89,10 @@ def virtual_streams() -> None:
     assert json.loads(last("$ce-member").metadata)["$deleted"] == -1
     assert "0@$$member-1" in entries("$streams")
 
-    # A persistent subscription receives both deletions, although the second link does not resolve.
+    # A persistent subscription receives every entry, including the links that do not resolve.
     assert http("PUT /subscriptions/$ce-member/forget", '{"resolveLinktos": true}')[0] == 201
     delivered = http("GET /subscriptions/$ce-member/forget/20?embed=rich")[1]["entries"]
-    assert sorted(entry["positionEventNumber"] for entry in delivered) == [6, 7], delivered
+    assert sorted(entry["positionEventNumber"] for entry in delivered) == list(range(8)), delivered
 
     # Paging by count gives each entry once, also when the events are gone.
     assert http("POST /admin/scavenge")[0] == 200
@@ -140,6 +140,9 @@ def indexes() -> None:
         assert next(subscription).commit_position == scanned[-1]
         append("other-1")
         assert append("cart") == next(subscription).commit_position
+    broken = append("broken-1", "Broken", b"{")
+    assert entries("$ce-broken") == entries("$et-Broken") == []
+    assert positions(client.read_index("ce-broken")) == positions(client.read_index("et-Broken")) == [broken]
     assert isinstance(error_of(lambda: list(client.read_index("user-own"))), NotFoundError)
     assert "is an index" in str(error_of(lambda: client.get_stream("$idx-ce-cart")))
     feed = http("GET /streams/$all/filtered?context=streamid&type=regex&data=%5Ecart-item-(?![23])")[1]
@@ -224,6 +227,8 @@ def statistics() -> None:
     assert "sys-loadavg-1m" in json.loads(last(f"$stats-{NODES[0]}").data) and http("GET /stats/tcp") == (200, [])
     position = append("last")
     wait_for_value(lambda: [member["lastCommitPosition"] >= position for member in http("GET /gossip")[1]["members"]], [True] * 3)
+    replicas = lambda: [one for node in range(3) for one in http("GET /stats/replication", node=node)[1]]
+    wait_for_value(lambda: [min(one["totalBytesSent"], one["totalBytesReceived"]) > 0 for one in replicas()], [True] * 2)
     assert len(json.loads(last("$mem-gossip").data)["Members"]) == 3
     assert http("GET /streams/$mem-node-state/head", Accept="application/json")[1]["State"] in ("Leader", "Follower")
 

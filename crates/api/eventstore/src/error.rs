@@ -25,6 +25,9 @@ pub(super) const NOT_READY: Status = Status::new(Code::Unavailable, "Server Is N
 pub(super) const TOO_BUSY: Status = Status::new(Code::Unavailable, "Server Is Too Busy");
 pub(super) const UNAUTHENTICATED: Status = Status::new(Code::Unauthenticated, "Unauthenticated");
 pub(super) const STOPPED: Status = Status::new(Code::Unavailable, "Server Is Not Ready");
+/// Replaces the message of [`RequestError::NoSpace`], which recommends deletes. Deleting a stream is an append.
+const NO_SPACE: &str = "no space is left on the disk, so appends and deletions of streams are rejected; add disk \
+    space, or start a scavenge (POST /admin/scavenge) to free the space of events that are already deleted";
 
 /// A gRPC status, with trailers that give details.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +58,7 @@ impl From<RequestError> for EventStoreError {
             RequestError::TooLarge { .. } | RequestError::RejectedByApply { .. } => {
                 (Code::InvalidArgument, error.to_string().into())
             }
-            RequestError::NoSpace => (Code::ResourceExhausted, error.to_string().into()),
+            RequestError::NoSpace => (Code::ResourceExhausted, NO_SPACE.into()),
             RequestError::Rejected { .. } | RequestError::UnsupportedCommand => {
                 (Code::FailedPrecondition, error.to_string().into())
             }
@@ -174,5 +177,17 @@ impl EventStoreError {
         let mut response = grpc::response_status(&self.status);
         self.put_trailers(response.headers_mut());
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_error_recommends_a_scavenge_and_not_deletions() {
+        let Status { code, message } = EventStoreError::from(RequestError::NoSpace).status;
+        assert_eq!(code, Code::ResourceExhausted);
+        assert!(message.contains("scavenge") && !message.contains("still work"), "{message}");
     }
 }

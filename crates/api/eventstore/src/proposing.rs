@@ -16,7 +16,7 @@ use super::EventStoreState;
 use super::error::{EventStoreError, STOPPED};
 
 /// An append whose records total more than this is uploaded in chunks.
-const RECORD_BYTES_INLINE_MAX: usize = 1 << 20;
+pub(super) const RECORD_BYTES_INLINE_MAX: usize = 1 << 20;
 /// The most that appending one event costs, in rows read: it may create a stream and several virtual streams.
 const COST_PER_EVENT: u64 = 150;
 

@@ -8,10 +8,12 @@ use quorate_eventstore_wire::eventstore::streams::read_req::options::{
     uuid_option,
 };
 use quorate_eventstore_wire::eventstore::streams::{ReadReq, ReadResp, read_req, read_resp};
+use quorate_models::streams::tables::EVENTS;
 use quorate_models::streams::{StoredEvent, StreamRow, TOMBSTONE, read_all};
 use quorate_net::fairness;
 use quorate_net::grpc;
 use quorate_net::listener::{Body, BodySender, ShutdownSignal, body_channel};
+use quorate_store::{MissingLeaf, Tables};
 
 use super::access::{Requirement, StreamPermission};
 use super::appending::stream_name_of;
@@ -370,6 +372,15 @@ fn first_revision(read: &ReadRequest, visible: &std::ops::Range<u64>) -> Option<
         (ReadStart::Start, true) => Some(visible.start),
         (ReadStart::End, false) => None,
     }
+}
+
+/// Returns the number of events at these positions of `$all`, including reclaimed ones. Subtracting positions
+/// would overstate it, because a migration leaves gaps.
+pub(super) fn count_events(tables: &Tables, positions: std::ops::Range<u64>) -> Result<u64, MissingLeaf> {
+    if positions.is_empty() {
+        return Ok(0);
+    }
+    tables.count_rows(EVENTS, &positions.start.to_be_bytes(), Some(&positions.end.to_be_bytes()))
 }
 
 /// Returns whether an event exceeds its stream's maximum age.

@@ -19,6 +19,8 @@ use serde_json::{Map, Value, json};
 use super::error::{EventStoreError, STOPPED};
 use super::http::{json_page, query_parameter, segments_after_first};
 use super::operations::OPERATOR_REQUIREMENTS;
+use super::reading::count_events;
+use super::record::id_text;
 use super::response_budget::QUEUED_BYTES_MAX;
 use super::{CallContext, EventStoreState, RequestMessages, read_unary};
 
@@ -199,6 +201,34 @@ impl EventStoreState {
         })
     }
 
+    /// Returns `/stats/replication`: the connected replicas if this node is the leader, and none otherwise.
+    async fn replication_statistics(&self) -> Result<Value, EventStoreError> {
+        let mut replicas = Vec::new();
+        if !self.handle.status().is_leader {
+            return Ok(replicas.into());
+        }
+        self.refresh_peer_positions().await;
+        let (metrics, own) = (self.handle.metrics().text(), self.handle.identity().member);
+        let end = last_position(&self.handle.store().read()) + 1;
+        for node in self.nodes().into_iter().filter(|node| node.id != own && node.is_alive) {
+            let bytes = |direction: &str, label: &str| {
+                let series = format!("etcd_network_peer_{direction}_bytes_total{{{label}=\"{}\"}} ", node.id);
+                let value = metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<f64>().ok());
+                value.unwrap_or(0.0) as u64
+            };
+            let next = self.statistics.peer_position(node.id).map_or(0, |position| position + 1);
+            let events_behind = self.query_tables(|tables| count_events(tables, next..end)).await?;
+            let id = id_text(&node.instance_id());
+            replicas.push(json!({
+                "subscriptionId": id, "connectionId": id,
+                "subscriptionEndpoint": format!("{}:{}", node.peers.host, node.peers.port),
+                "totalBytesSent": bytes("sent", "To"), "totalBytesReceived": bytes("received", "From"),
+                "sendQueueSize": i32::try_from(events_behind).unwrap_or(i32::MAX),
+            }));
+        }
+        Ok(replicas.into())
+    }
+
     /// Requests the positions of the other nodes, from which tools compute the replication lag.
     pub(super) async fn refresh_peer_positions(&self) {
         let mut queried_at = self.statistics.peers_queried_at.lock().await;
@@ -269,6 +299,9 @@ impl CallContext {
         if path == ["tcp"] {
             let own = self.nodes().into_iter().find(|node| node.id == self.handle.identity().member);
             return Ok(json_page(&self.tcp_connections.list(own.as_ref())));
+        }
+        if path == ["replication"] {
+            return Ok(json_page(&self.replication_statistics().await?));
         }
         let mut page = self.node_statistics().await;
         let grouping = query_parameter(uri.query().unwrap_or_default(), "group");

@@ -13,7 +13,8 @@ use quorate_models::streams::{AppendPart, AppendRejection, Command, StreamsResul
 
 use super::CallContext;
 use super::access::Requirement;
-use super::error::{EventStoreError, TOO_BUSY};
+use super::error::{EventStoreError, STOPPED, TOO_BUSY};
+use super::proposing::RECORD_BYTES_INLINE_MAX;
 
 /// The maximum number of attempts when the settings of the system projections change concurrently.
 const ATTEMPTS_MAX: usize = 8;
@@ -65,7 +66,14 @@ impl CallContext {
         };
         for _ in 0..ATTEMPTS_MAX {
             let mut listed = command.clone();
-            let rules_check = rules.list_events(&mut listed).map(AppendPart::Check);
+            let list = move || (rules.list_events(&mut listed).map(AppendPart::Check), listed);
+            // Listing parses the events, which must not delay this thread's other clients.
+            let (rules_check, listed) = match command {
+                Command::Append(append) if append.record_bytes() > RECORD_BYTES_INLINE_MAX => {
+                    tokio::task::spawn_blocking(list).await.map_err(|_| STOPPED)?
+                }
+                _ => list(),
+            };
             match self.propose(requirements, &listed).await? {
                 StreamsResult::Rejected { part, .. } if Some(part) == rules_check => {}
                 result => return Ok(result),

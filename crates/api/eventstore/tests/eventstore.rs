@@ -190,3 +190,25 @@ async fn automatic_scavenge_waits_for_persistent_subscriptions() {
     wait_until("the event is removed", || !is_in_all("omega")).expect("nothing holds it back");
     node.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn virtual_streams_omit_invalid_json_and_subscriptions_deliver_unresolved_links() {
+    let settings = Settings { http_port: 0, peer_port: 0, ..Settings::in_memory() };
+    let node = eventstore::start(&settings).await.expect("the node starts");
+    node.ready().await.expect("the node becomes ready");
+    let send = |request: &str, body: &str| send(node.client_addrs()[0], request, "", body);
+    for (stream, data) in [("meter-1", "{broken"), ("meter-1", "1"), ("meter-2", "2"), ("links", "7@missing")]
+    {
+        assert_eq!(send(&format!("POST /streams/{stream}"), data).0, 201);
+    }
+    for stream in ["$ce-meter", "$et-T", "$streams"] {
+        let feed = send(&format!("GET /streams/{stream}"), "").1;
+        assert!(feed.contains("0@meter-2") && !feed.contains("0@meter-1"), "{feed}");
+        assert_eq!(feed.contains("1@meter-1"), stream != "$streams", "{feed}");
+    }
+
+    assert_eq!(send("PUT /subscriptions/links/group", r#"{"startFrom": 0, "resolveLinktos": true}"#).0, 201);
+    let delivered = send("GET /subscriptions/links/group/1", "").1;
+    assert!(delivered.contains("7@missing"), "{delivered}");
+    node.shutdown().await;
+}

@@ -16,6 +16,7 @@ use crate::computed_streams::ComputedContent;
 use crate::consistency::ReadConsistency;
 use crate::error::EventStoreError;
 use crate::operations::OPERATOR_REQUIREMENTS;
+use crate::reading::count_events;
 use crate::virtual_streams::rules::SYSTEM_PROJECTIONS;
 
 /// Selects the raw state or the result that the script derives from it.
@@ -182,23 +183,26 @@ impl CallContext {
     ) -> Result<Details, EventStoreError> {
         let mut checkpoint = self.checkpoint(name, &definition).await?.unwrap_or_default();
         let last = definition.until.unwrap_or_else(|| last_position(&self.handle.store().read()));
-        let (lag, total) =
-            if SYSTEM_PROJECTIONS.contains(&name) || definition.phase == ProjectionPhase::Completed {
-                checkpoint.position = last;
-                (0, last)
-            } else if !checkpoint.next.is_empty() {
-                let mut total = 0_u64;
-                for stream in checkpoint.next.keys() {
-                    total = total.saturating_add(self.stream_row_or_default(stream).await?.count);
-                }
-                (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
-            } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
-                // The projection's own checkpoint event always lies after its position, so do not count that
-                // as lag.
-                (0, last)
-            } else {
-                (last.saturating_sub(checkpoint.position), last)
-            };
+        let (lag, total) = if SYSTEM_PROJECTIONS.contains(&name)
+            || definition.phase == ProjectionPhase::Completed
+        {
+            checkpoint.position = last;
+            (0, last)
+        } else if !checkpoint.next.is_empty() {
+            let mut total = 0_u64;
+            for stream in checkpoint.next.keys() {
+                total = total.saturating_add(self.stream_row_or_default(stream).await?.count);
+            }
+            (total.saturating_sub(checkpoint.next.values().copied().fold(0, u64::saturating_add)), total)
+        } else if checkpoint.is_at_end && definition.phase == ProjectionPhase::Running {
+            // The projection's own checkpoint event always lies after its position, so do not count that
+            // as lag.
+            (0, last)
+        } else {
+            let (next, end) = (checkpoint.position.saturating_add(1), last.saturating_add(1));
+            self.query_tables(|tables| Ok((count_events(tables, next..end)?, count_events(tables, 0..end)?)))
+                .await?
+        };
         let (status, state_reason) = match definition.phase {
             ProjectionPhase::Running => ("Running", String::new()),
             ProjectionPhase::Stopped => ("Stopped", String::new()),

@@ -281,7 +281,7 @@ impl CallContext {
     }
 
     /// Renders an event and returns it with the ID that the client will acknowledge it by. Returns `None` if
-    /// the event is no longer readable.
+    /// the event is no longer readable. A link that does not resolve is delivered without an event.
     pub(super) async fn render_delivery(
         &self,
         format: EventFormat,
@@ -302,14 +302,6 @@ impl CallContext {
             && self.as_node().render_event(&stored, virtual_stream, format).await?.event.is_some()
         {
             rendered.event = rendered.link.take();
-        }
-        // The link to a tombstone never resolves, but it is what tells the consumer of the deletion.
-        let is_deletion = || {
-            let metadata = rendered.link.as_ref().map(|link| &link.custom_metadata[..]).unwrap_or_default();
-            virtual_stream.is_some() && quorate_net::json::field::<i64>(metadata, "$deleted").is_some()
-        };
-        if rendered.event.is_none() && !is_deletion() {
-            return Ok(None);
         }
         let event = read_resp::ReadEvent {
             event: rendered.event,

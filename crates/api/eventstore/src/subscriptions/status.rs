@@ -8,7 +8,7 @@ use quorate_ids::MemberId;
 use quorate_models::streams::subscriptions::{
     self, Consumer, PersistentSubscription, SubscriptionName, SubscriptionStart,
 };
-use quorate_models::streams::{last_position, read_stream, stream};
+use quorate_models::streams::{last_position, read_all, read_stream, stream};
 use quorate_store::{MissingLeaf, Tables};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use crate::atom::feed::percent_encode;
 use crate::computed_streams::ComputedContent;
 use crate::error::EventStoreError;
 use crate::http::query_parameter;
-use crate::reading::now_nanos;
+use crate::reading::{count_events, now_nanos};
 
 fn clamped(number: impl TryInto<i32>) -> i32 {
     number.try_into().unwrap_or(i32::MAX)
@@ -82,18 +82,24 @@ pub(crate) async fn metrics(shared: &EventStoreState) -> Result<Vec<Subscription
             let oldest = read_stream(tables, &row, row.count - parked, 1, false)?.pop();
             let age_nanos = oldest.map_or(0, |oldest| now_nanos().saturating_sub(oldest.row.created));
             let consumers = subscriptions::consumers(tables, number);
+            let mut undelivered = end.saturating_sub(subscription.next[0]);
+            let mut first_unsettled = subscriptions::checkpoint(tables, number, &subscription);
+            if subscription.name.source == ALL {
+                undelivered = count_events(tables, subscription.next[0]..end)?;
+                // Dashboards subtract the checkpoint from the newest position, so move it past a gap.
+                let next_event = read_all(tables, first_unsettled, 1, false)?.events.pop();
+                first_unsettled = next_event.map_or(first_unsettled, |event| event.position);
+            }
             Ok(SubscriptionMetrics {
                 name: subscription.name.clone(),
                 consumers: consumers.len() as i64,
                 in_flight: consumers.iter().map(|(_, consumer)| consumer.in_flight.len() as i64).sum(),
-                undelivered: end.saturating_sub(subscription.next[0]).cast_signed(),
+                undelivered: undelivered.cast_signed(),
                 settled: subscription.settled.cast_signed(),
                 parked: parked.cast_signed(),
                 oldest_parked_secs: (age_nanos / NANOS_PER_SECOND).cast_signed(),
                 last_known: end.wrapping_sub(1).cast_signed(),
-                checkpoint: subscriptions::checkpoint(tables, number, &subscription)
-                    .wrapping_sub(1)
-                    .cast_signed(),
+                checkpoint: first_unsettled.wrapping_sub(1).cast_signed(),
             })
         });
         metrics.push(values.await?);

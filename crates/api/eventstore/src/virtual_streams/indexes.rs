@@ -2,7 +2,8 @@
 //!
 //! An index costs an ordinary append nothing, because it is read from the `$ce-` or `$et-` stream. Its
 //! category does not depend on the settings, so the events that `$ce-NAME` lacks are listed in a virtual
-//! stream `$idx-ce-NAME`, and a read merges the two.
+//! stream `$idx-ce-NAME`, and a read merges the two. Likewise, `$idx-et-NAME` lists the events with invalid
+//! JSON, which `$et-NAME` lacks.
 
 use quorate_models::streams::{StoredEvent, last_position, revision_at_position, stream};
 use quorate_net::grpc::Code;
@@ -16,7 +17,7 @@ use crate::reading::{AllStreamPage, PAGE_EVENTS};
 
 pub(crate) const PREFIX: &str = "$idx-";
 pub(super) const CATEGORY_PREFIX: &str = "$idx-ce-";
-const EVENT_TYPE_PREFIX: &str = "$idx-et-";
+pub(super) const EVENT_TYPE_PREFIX: &str = "$idx-et-";
 
 /// Returns whether the indexes cover an event. A reclaimed event has an empty type.
 pub(super) fn is_indexed(stream: &str, kind: &str) -> bool {
@@ -84,7 +85,9 @@ impl CallContext {
             SecondaryIndex::Category(name) => {
                 vec![format!("{CATEGORY_EVENTS}{name}"), format!("{CATEGORY_PREFIX}{name}")]
             }
-            SecondaryIndex::EventType(name) => vec![format!("{EVENT_TYPE}{name}")],
+            SecondaryIndex::EventType(name) => {
+                vec![format!("{EVENT_TYPE}{name}"), format!("{EVENT_TYPE_PREFIX}{name}")]
+            }
         };
         // One query reads all rows, so that they show the same state.
         let snapshot = self.query_tables(|tables: &Tables| {

@@ -5,6 +5,7 @@
 //! serves KurrentDB's secondary indexes from the same lists.
 
 pub(crate) mod indexes;
+mod json_syntax;
 pub(crate) mod rules;
 
 use quorate_models::streams::{DELETED, StoredEvent, TOMBSTONE};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ALL_STREAMS, CATEGORY_EVENTS, CATEGORY_STREAMS, CORRELATION, CORRELATION_PROPERTY, DELETIONS, EVENT_TYPE,
-    indexes, is_deletion,
+    indexes, is_deletion, json_syntax,
 };
 use crate::EventStoreState;
 use crate::error::EventStoreError;
@@ -148,8 +148,11 @@ impl ListingRules {
                 let mut has_listed_events = false;
                 for write in &mut append.writes {
                     let Some(stream) = listed_stream(&write.stream) else { continue };
-                    write.virtual_streams_if_new = self.streams_of_first_event(stream);
-                    write.events.iter_mut().for_each(|event| self.list_event(stream, event));
+                    for (index, event) in write.events.iter_mut().enumerate() {
+                        if self.list_event(stream, event) && index == 0 {
+                            write.virtual_streams_if_new = self.streams_of_first_event(stream);
+                        }
+                    }
                     has_listed_events = true;
                 }
                 if has_listed_events {
@@ -157,12 +160,15 @@ impl ListingRules {
                     return Some(append.checks.len() - 1);
                 }
             }
-            Command::Tombstone { stream, event, .. } => self.list_event(listed_stream(stream)?, event),
+            Command::Tombstone { stream, event, .. } => {
+                self.list_event(listed_stream(stream)?, event);
+            }
             Command::Import(import) => {
                 for imported in &mut import.events {
                     let Some(stream) = listed_stream(&imported.stream) else { continue };
-                    imported.virtual_streams_if_new = self.streams_of_first_event(stream);
-                    self.list_event(stream, &mut imported.event);
+                    if self.list_event(stream, &mut imported.event) {
+                        imported.virtual_streams_if_new = self.streams_of_first_event(stream);
+                    }
                 }
             }
             _ => {}
@@ -170,15 +176,24 @@ impl ListingRules {
         None
     }
 
-    fn list_event(&self, stream: &str, event: &mut NewEvent) {
-        let Some(content) = EventContent::decode(event.record.clone()) else { return };
+    /// Adds the virtual streams to an event. Returns false if the system projections skip it, which they do
+    /// if it is marked as JSON and is not. The indexes still cover such an event.
+    fn list_event(&self, stream: &str, event: &mut NewEvent) -> bool {
+        let Some(content) = EventContent::decode(event.record.clone()) else { return false };
         let (target, kind) = (metadata_target(stream), content.kind());
+        let names = &mut event.virtual_streams;
+        if content.is_json && !json_syntax::is_valid(&content.data) {
+            if indexes::is_indexed(stream, kind) {
+                names.extend(stream_name(indexes::CATEGORY_PREFIX, indexes::category(stream)));
+                names.extend(stream_name(indexes::EVENT_TYPE_PREFIX, kind));
+            }
+            return false;
+        }
         let is_deletion = is_deletion(stream, &content);
         let category = match target {
             Some(target) => self.event_categories.category(target).filter(|_| is_deletion),
             None => self.event_categories.category(stream),
         };
-        let names = &mut event.virtual_streams;
         names.extend(category.and_then(|category| stream_name(CATEGORY_EVENTS, category)));
         if is_deletion {
             names.push(DELETIONS.into());
@@ -192,6 +207,7 @@ impl ListingRules {
         if indexes::is_indexed(stream, kind) && category != Some(indexes::category(stream)) {
             names.extend(stream_name(indexes::CATEGORY_PREFIX, indexes::category(stream)));
         }
+        true
     }
 
     fn streams_of_first_event(&self, stream: &str) -> Vec<Bytes> {
@@ -245,10 +261,12 @@ mod tests {
     }
 
     fn listed(rules: &ListingRules, stream: &str, [kind, custom, data]: [&'static str; 3]) -> Vec<Bytes> {
-        let content =
-            EventContent { is_json: true, kind: kind.into(), custom: custom.into(), data: data.into() };
+        let is_json = data.starts_with('{');
+        let content = EventContent { is_json, kind: kind.into(), custom: custom.into(), data: data.into() };
         let mut event = NewEvent { id: [0; 16], virtual_streams: Vec::new(), record: content.encode() };
-        listed_stream(stream.as_bytes()).into_iter().for_each(|stream| rules.list_event(stream, &mut event));
+        if let Some(stream) = listed_stream(stream.as_bytes()) {
+            rules.list_event(stream, &mut event);
+        }
         event.virtual_streams
     }
 
@@ -258,6 +276,7 @@ mod tests {
         for (stream, event, expected) in [
             ("a-b-1", ["T", correlated, ""], &["$ce-a", "$et-T", "$bc-7"][..]),
             ("a-1", ["$>", correlated, "0@b"], &["$ce-a"]),
+            ("a-1", ["T", correlated, "{"], &["$idx-ce-a", "$idx-et-T"]),
             ("a", ["T", "", ""], &["$et-T", "$idx-ce-a"]),
             ("-a", ["T", r#"{"$correlationId": null}"#, ""], &["$et-T", "$idx-ce-"]),
             ("a-1", ["$streamDeleted", "", ""], &["$ce-a", "$et-$deleted"]),
