@@ -26,6 +26,7 @@ use crate::audit::AuditLog;
 use crate::config::AdminConfig;
 use crate::error::{error_response, invalid, json_response, request_error};
 use crate::health;
+use crate::peer_reports::PeerReports;
 
 const BODY_BYTES_MAX: usize = 256 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +43,7 @@ pub(crate) struct AdminState {
     pub challenges: Challenges,
     /// Held while a backup is being sent.
     pub backup_permit: Arc<Semaphore>,
+    pub peer_reports: PeerReports,
     audit: Arc<AuditLog>,
     bodies: BodyBudget,
 }
@@ -55,8 +57,8 @@ impl AdminState {
         apis: Vec<Arc<dyn Api>>,
     ) -> Self {
         let (passwords, challenges) = (PasswordHasher::new(config.bcrypt_cost), Challenges::new());
-        let backup_permit = Arc::new(Semaphore::new(1));
-        Self { handle, config, apis, passwords, challenges, backup_permit, audit, bodies }
+        let (backup_permit, peer_reports) = (Arc::new(Semaphore::new(1)), PeerReports::default());
+        Self { handle, config, apis, passwords, challenges, backup_permit, peer_reports, audit, bodies }
     }
 
     pub fn serves(&self, kind: ApiKind) -> bool {

@@ -18,6 +18,7 @@ pub mod health;
 mod members;
 pub mod metrics;
 pub mod overview;
+mod peer_reports;
 mod ports;
 pub mod process_metrics;
 mod roles;

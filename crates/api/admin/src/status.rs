@@ -1,6 +1,5 @@
 //! A member's view of its cluster. It needs no quorum: the other members are asked directly.
 
-use futures_util::future::join_all;
 use quorate_admin_wire::{Alarm, ClusterStatus, ErrorCode, MemberReport, MemberState, MemberStatus};
 use quorate_ids::MemberId;
 use quorate_models::keys;
@@ -50,12 +49,7 @@ impl AdminState {
         }
     }
 
-    async fn query_member(&self, member: &Member) -> MemberStatus {
-        let report = if member.id == self.handle.identity().member {
-            Some(member_report(self.handle.status_report().await))
-        } else {
-            self.handle.peer_status_report(member).await.map(member_report)
-        };
+    fn reported_status(&self, member: &Member, report: Option<MemberReport>) -> MemberStatus {
         let state = match (&report, member.client_urls.is_empty()) {
             (Some(_), _) => MemberState::Up,
             (None, true) => MemberState::NotStarted,
@@ -67,7 +61,13 @@ impl AdminState {
     pub(crate) async fn cluster_status(&self) -> ClusterStatus {
         let quorum = confirm_quorum(&self.handle).await;
         let listed = self.handle.members();
-        let mut members = join_all(listed.iter().map(|member| self.query_member(member))).await;
+        let (mut reports, own) =
+            tokio::join!(self.peer_reports.collect(&self.handle, &listed), self.handle.status_report());
+        reports.insert(self.handle.identity().member, Some(own));
+        let describe = |member: &Member| {
+            self.reported_status(member, reports.remove(&member.id).flatten().map(member_report))
+        };
+        let mut members: Vec<_> = listed.iter().map(describe).collect();
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let (identity, status) = (self.handle.identity(), self.handle.status());
         let replicated = self.handle.try_read_tables(keys::alarms).await.unwrap_or_default();
