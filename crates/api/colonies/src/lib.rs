@@ -45,6 +45,7 @@ mod response_budget;
 mod schema;
 pub mod server;
 pub mod settings;
+mod search_pattern;
 mod signers;
 mod specs;
 mod waiters;

@@ -11,12 +11,13 @@ use super::envelope::ResponsePayload;
 use super::error::ColoniesError;
 use super::listing::push_up_to;
 use super::response_budget::COPIES_PER_BODY;
+use super::search_pattern::SearchPattern;
 
 const LOGS_MAX: usize = 500;
 const SEARCH_RESULTS_MAX: usize = 100;
 const DAYS_MAX: i64 = 30;
-/// The maximum size of a compiled search pattern. Matching can take this much work for each byte of a message.
-const PATTERN_BYTES_MAX: usize = 64 << 10;
+/// The amount of text after which a search lets other requests use its thread.
+const SEARCH_STEP_BYTES: usize = 256 << 10;
 const NANOS_PER_DAY: u64 = 86_400_000_000_000;
 
 impl ColoniesState {
@@ -139,6 +140,7 @@ impl ColoniesState {
         let pattern = SearchPattern::parse(call.message.text("text"))?;
         let _pin = self.handle.store().pin();
         let (mut rendered, mut cursor) = (Vec::new(), ScanCursor::default());
+        let mut searched_bytes = 0;
         while rendered.len() < count && !cursor.is_finished() {
             let mut page = Vec::new();
             jobs::visit_logs(&self.handle.store().read(), &query, &mut cursor, |log| {
@@ -149,6 +151,11 @@ impl ColoniesState {
             for log in page {
                 let message =
                     String::from_utf8_lossy(&self.load_temporarily(log.message).await?).into_owned();
+                searched_bytes += message.len();
+                if searched_bytes >= SEARCH_STEP_BYTES {
+                    searched_bytes = 0;
+                    tokio::task::yield_now().await;
+                }
                 if pattern.is_in(&message) {
                     self.reserve_bytes(message.len() * COPIES_PER_BODY)?;
                     if push_up_to(&mut rendered, self.render_log(colony, &log, message), count).is_break() {
@@ -158,55 +165,5 @@ impl ColoniesState {
             }
         }
         Ok(ResponsePayload::json(&rendered))
-    }
-}
-
-/// The text of a search. Colonies passes it to SQL's `LIKE`, so `%` matches any text, `_` matches any
-/// character, and a backslash escapes the next character.
-enum SearchPattern<'a> {
-    Literal(&'a str),
-    Wildcards(regex::Regex),
-}
-
-impl<'a> SearchPattern<'a> {
-    fn parse(text: &'a str) -> Result<Self, ColoniesError> {
-        if !text.contains(['%', '_', '\\']) {
-            return Ok(Self::Literal(text));
-        }
-        let too_long = || ColoniesError::bad_request("the search text has too many wildcards or is too long");
-        if text.len() > PATTERN_BYTES_MAX {
-            return Err(too_long());
-        }
-        let (mut expression, mut characters) = (String::from("(?s)"), text.chars());
-        while let Some(character) = characters.next() {
-            match character {
-                '%' => expression.push_str(".*"),
-                '_' => expression.push('.'),
-                '\\' => expression.push_str(&regex::escape(&characters.next().unwrap_or('%').to_string())),
-                literal => expression.push_str(&regex::escape(&literal.to_string())),
-            }
-        }
-        let built = regex::RegexBuilder::new(&expression).size_limit(PATTERN_BYTES_MAX).build();
-        built.map(Self::Wildcards).map_err(|_| too_long())
-    }
-
-    fn is_in(&self, message: &str) -> bool {
-        match self {
-            Self::Literal(text) => message.contains(text),
-            Self::Wildcards(expression) => expression.is_match(message),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn search_has_the_wildcards_of_sql() {
-        let finds =
-            |text| SearchPattern::parse(text).expect("the pattern is valid").is_in("step 1.\n50% done");
-        assert_eq!(["1.", "step%done", "step_1", "50\\% d", ""].map(finds), [true; 5]);
-        assert_eq!(["st.p_", "done%step", "step\\_1", "Step"].map(finds), [false; 4]);
     }
 }
