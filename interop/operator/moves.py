@@ -243,6 +243,7 @@ def run(mode):
     copies = [copy_volume(cluster, "restored", {node: 40 + node for node in NODES})]
     if isinstance(mode, EventStore):
         copies.append(copy_volume(cluster, "alone", {1: 50}))
+        (mode.data_dir(1, "alone") / "copied").touch()
     else:
         for node in NODES:
             (mode.data_dir(node, "restored") / "copied").touch()

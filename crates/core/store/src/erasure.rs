@@ -82,7 +82,8 @@ impl BackgroundWriter {
 
 impl Store {
     /// Requests that everything that has been removed from the tables so far be removed from the files. Numbers
-    /// must increase. The request is forgotten when the store is closed or replaced by a snapshot.
+    /// must increase. An erasure in progress is completed first, so that frequent requests cannot starve it. The
+    /// request is forgotten when the store is closed or replaced by a snapshot.
     pub fn begin_erasure(&self, number: u64) {
         self.inner.requested_erasure.store(number, Ordering::Release);
     }
@@ -113,13 +114,13 @@ impl Store {
                 return Ok(ErasureStep::Idle);
             }
             let mut erasure =
-                writer.erasure.take().filter(|erasure| erasure.number == number).unwrap_or_else(|| {
+                writer.erasure.take().filter(|erasure| erasure.number <= number).unwrap_or_else(|| {
                     // The leaves of a prepared fold may hold rows that have been removed since.
                     writer.folding = None;
                     Erasure { number, phase: ErasurePhase::Folding(FoldCursor::default()) }
                 });
             let step = self.advance_erasure(&mut erasure, writer);
-            writer.erasure = Some(erasure).filter(|_| number > self.last_erasure());
+            writer.erasure = Some(erasure).filter(|erasure| erasure.number > self.last_erasure());
             step
         })
     }

@@ -15,12 +15,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_disk::{Disk, OverlayDisk};
-use quorate_ids::LogIndex;
-use quorate_replica::joining::ClusterOfCopies;
+use quorate_ids::{LogIndex, MemberIdentity};
+use quorate_replica::joining::{ClusterOfCopies, MemberListReport};
+use quorate_replica::membership::MemberList;
 use quorate_replica::opening::{OpenConfig, replay_to_checkpoint};
 use quorate_store::Backup;
 
 use super::dir_lock::LOCK_FILE;
+use super::joiner::fetch_member_lists;
 use super::ownership::{COPIED_FILE, MOVED_FILE, has_marker, marker_path};
 use super::seeding::{InitialMembers, bootstrap_from_backup};
 use super::start::{Disks, StartError, open_config, random_u64};
@@ -31,9 +33,10 @@ const COMMITTED_DIR: &str = "new-cluster";
 const REPLACE_FILE: &str = "replace";
 /// Exists if the member last ran with [`Config::standalone`]. Any other members then joined it later.
 const STANDALONE_FILE: &str = "standalone";
-/// The entries besides the store that describe the old member.
-const OLD_ENTRIES: [&str; 10] = [
-    "wal",
+/// The directory of the WAL's files. It may be a mount point or a symbolic link, so it is emptied and refilled.
+const WAL_SUBDIR: &str = "wal";
+/// The entries besides the store and the WAL that describe the old member.
+const OLD_ENTRIES: [&str; 9] = [
     "peers",
     "peer-keys",
     "feature-versions",
@@ -50,6 +53,29 @@ type CopyError = Box<dyn std::error::Error + Send + Sync>;
 /// Returns whether the previous run was configured to be alone.
 pub(super) fn has_run_alone(config: &Config) -> bool {
     has_marker(config, STANDALONE_FILE)
+}
+
+/// Returns whether a peer in `members` is running and still lists the member `identity`, while that member does
+/// not respond at another address. This directory may then be the original.
+pub(super) fn is_missed_by_peers(
+    config: &Config,
+    identity: MemberIdentity,
+    members: &MemberList,
+) -> Result<bool, StartError> {
+    let fetch = |members: &MemberList| {
+        let mut reports = fetch_member_lists(config, members)?;
+        reports.retain(|report| report.cluster == identity.cluster);
+        Ok::<_, StartError>(reports)
+    };
+    let has_original =
+        |reports: &[MemberListReport]| reports.iter().any(|report| report.reporter == identity.member);
+    let reports = fetch(members)?;
+    let peer = reports.iter().find(|report| report.members.get(identity.member).is_some());
+    match peer {
+        // The original may have moved since the copy was taken.
+        Some(peer) if !has_original(&reports) => Ok(!has_original(&fetch(&peer.members)?)),
+        _ => Ok(false),
+    }
 }
 
 /// Returns a new cluster of which this node is the only member.
@@ -153,24 +179,56 @@ fn remove_old_entries(dir: &Path, wal_dir: Option<&Path>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let is_old = |name: &str| name.starts_with("store-") || OLD_ENTRIES.contains(&name);
-        if entry.file_name().to_str().is_some_and(is_old) && !contains_wal_dir(&entry.path()) {
+        let path = entry.path();
+        if contains_wal_dir(&path) {
+            continue;
+        }
+        if entry.file_name() == WAL_SUBDIR {
+            empty_dir(&path)?;
+        } else if entry.file_name().to_str().is_some_and(is_old) {
+            remove(&path)?;
+        }
+    }
+    sync_dir(dir)
+}
+
+/// Removes everything in `dir`, except for the directory that belongs to the file system at a mount point.
+fn empty_dir(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_name() != "lost+found" {
             remove(&entry.path())?;
         }
     }
     sync_dir(dir)
 }
 
-/// Moves everything in `from` to `to`, and removes `from`. Does nothing if `from` does not exist.
+/// Moves everything in `from` to `to`, and removes `from`. Directories that exist in both are merged. Does nothing
+/// if `from` does not exist.
 fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
     if !from.exists() {
         return Ok(());
     }
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-        fs::rename(entry.path(), to.join(entry.file_name()))?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if target.is_dir() {
+            move_entries(&source, &target)?;
+            continue;
+        }
+        match fs::rename(&source, &target) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                // The source remains until the copy is durable, so the next start overwrites a partial copy.
+                fs::copy(&source, &target)?;
+                File::open(&target)?.sync_all()?;
+                sync_dir(to)?;
+                fs::remove_file(&source)?;
+            }
+            renamed => renamed?,
+        }
     }
     sync_dir(to)?;
     fs::remove_dir(from)?;
-    sync_dir(to)
+    from.parent().map_or(Ok(()), sync_dir)
 }
 
 fn remove(path: &Path) -> io::Result<()> {
@@ -205,6 +263,21 @@ mod tests {
         let exists = |file: &&str| dir.path().join(file).exists();
         assert!(["wal/wal/new", "store-1/new"].iter().all(exists));
         assert!(!["wal/wal/old", "store-2", "wal/new-cluster.tmp", "new-cluster"].iter().any(exists));
+    }
+
+    /// A link stands in for a mount point, which needs privileges.
+    #[test]
+    fn replacement_refills_a_wal_directory_on_another_file_system() {
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
+        let volume = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+        let volume = volume.expect("a temporary directory can be created");
+        std::os::unix::fs::symlink(volume.path(), dir.path().join("wal")).expect("the link is created");
+        create_files(volume.path(), &["old", "lost+found/file"]);
+        create_files(dir.path(), &["new-cluster/wal/new", "new-cluster/replace"]);
+        finish_replacement(dir.path(), None).expect("the replacement completes");
+        let exists = |file: &str| volume.path().join(file).exists();
+        assert_eq!(["new", "lost+found", "old"].map(exists), [true, true, false]);
+        assert!(!dir.path().join("new-cluster").exists());
     }
 
     #[test]

@@ -37,6 +37,12 @@ pub(super) fn is_name_taken(config: &Config, identity: MemberIdentity, members: 
         && members.iter().any(|member| member.id != identity.member && member.name == config.name)
 }
 
+/// Returns whether the directory is a sole voter's, and the operator has declared that several nodes start from it.
+/// Such a node must not elect itself, because each of the others would do the same.
+pub(super) fn awaits_copies(config: &Config, identity: MemberIdentity, members: &MemberList) -> bool {
+    members.is_sole_voter(identity.member) && configured_size(config) > 1 && has_marker(config, COPIED_FILE)
+}
+
 /// Replaces the default peer URLs with those in the member list. See [`Config::keeps_stored_peer_urls`].
 pub(super) fn adopt_stored_peer_urls(config: &mut Config, identity: MemberIdentity, members: &MemberList) {
     let owner = members.get(identity.member).filter(|owner| owner.name == config.name);
@@ -56,7 +62,9 @@ pub(super) fn check_owner(
     let is_in_place = shares_address(&owner.peer_urls, &config.advertise_peer_urls);
     let is_known_name = |(name, _): &(String, String)| members.find_by_name(name).is_some();
     let is_alone = configured_size(config) <= 1;
-    let is_accepted = if is_name_taken(config, identity, members) {
+    let is_accepted = if awaits_copies(config, identity, members) {
+        true
+    } else if is_name_taken(config, identity, members) {
         !is_in_place && has_marker(config, COPIED_FILE)
     } else if is_in_place || has_marker(config, MOVED_FILE) {
         true

@@ -29,7 +29,7 @@ use super::data_format::check_data_format;
 use super::dir_lock::lock_dir;
 use super::inbox::Inbox;
 use super::inline::{LogQueue, StageSlot};
-use super::ownership::{adopt_stored_peer_urls, check_owner};
+use super::ownership::{COPIED_FILE, adopt_stored_peer_urls, awaits_copies, check_owner, has_marker};
 use super::pool::BlockingPool;
 use super::pressure::MemtablePressure;
 use super::restored::{FirstStart, RestoredDataError};
@@ -120,8 +120,9 @@ pub enum StartError {
     )]
     DataNearby { dir: std::path::PathBuf, found: std::path::PathBuf },
     #[error(
-        "this node is configured to run alone, but its data directory and address are those of a member of a \
-         running cluster; configure the cluster's size and nodes, or use a copy at another address"
+        "this node is configured to run alone, but its data directory may be the only one of a member whose \
+         peers are running; configure the cluster's size and nodes. To turn this directory into a new cluster, \
+         which cannot be undone, create the file 'copied' in it"
     )]
     StandaloneInRunningCluster,
     #[error("cannot bootstrap a new cluster from this copy of a data directory, which is unchanged: {0}")]
@@ -192,7 +193,9 @@ pub fn start_with(mut resources: StartResources) -> Result<RunningMember, StartE
     let StartResources { config, disks, .. } = &resources;
     let clock = Clock::start();
     let feeds = ChangeFeeds::new(config.feed_bytes_max);
-    let open_config = open_config(config);
+    let mut open_config = open_config(config);
+    // A sole voter would otherwise elect itself while it is opened.
+    open_config.log_loop.early_first_election &= !has_marker(config, COPIED_FILE);
     let existed = holds_data(config, disks)?;
     let bootstrap = bootstrap_config(config, disks)?;
     let metrics = Arc::new(Metrics::new());
@@ -215,6 +218,9 @@ pub fn start_with(mut resources: StartResources) -> Result<RunningMember, StartE
     check_owner(config, stages.identity, &stages.committed_members)?;
     copies::record_standalone(config);
     stages.log_loop.set_advertised_urls(config.advertise_peer_urls.clone());
+    if awaits_copies(config, stages.identity, &stages.committed_members) {
+        stages.log_loop.disable_campaigns();
+    }
     report_initial_configuration(config, existed, &stages);
     log_tail_recovery(&stages);
     let registry =
@@ -305,8 +311,7 @@ fn detach_if_copied(config: &Config, disks: &Disks) -> Result<(), StartError> {
     if members.is_sole_voter(identity.member) {
         return Ok(());
     }
-    let responses = joiner::fetch_member_lists(config, &members)?;
-    if running_majority_lists_member(&responses, identity, &config.advertise_peer_urls) {
+    if !has_marker(config, COPIED_FILE) && copies::is_missed_by_peers(config, identity, &members)? {
         return Err(StartError::StandaloneInRunningCluster);
     }
     copies::bootstrap_from_copy(config, disks, copies::cluster_of_one(config))

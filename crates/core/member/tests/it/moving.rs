@@ -166,6 +166,73 @@ fn sole_member_takes_a_new_name_and_address_at_once() {
     });
 }
 
+#[test]
+fn member_with_a_running_peer_becomes_a_new_cluster_only_if_it_is_a_copy() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let (dir, copies) = (dir.path(), dir.path().join("copies"));
+    run(async {
+        let (ports, mut members) = cluster_with_data(dir).await;
+        let old = members[0].handle().identity().cluster;
+        members.drain(..2).for_each(RunningMember::stop);
+        let start_alone = |name: &str, port: u16, dir: &Path| {
+            start(Config { standalone: true, ..config(name, &[(name, port)], Some(dir)) })
+        };
+        for port in [ports[0].1, free_port()] {
+            assert!(matches!(start_alone("a", port, dir), Err(StartError::StandaloneInRunningCluster)));
+        }
+        std::fs::write(dir.join("a").join(COPIED_FILE), "").expect("the file can be created");
+        let declared = start_alone("a", free_port(), dir).expect("a declared copy starts");
+        copy_dir(&dir.join("b"), &copies.join("b"));
+        let original = start(config("b", &ports, Some(dir))).expect("the original starts");
+        assert_eq!(read(&original.handle(), "k").await.as_deref(), Some("v"));
+        let evident = start_alone("b", free_port(), &copies).expect("a copy of a running member starts");
+        for copy in [declared, evident] {
+            assert_ne!(copy.handle().identity().cluster, old);
+        }
+    });
+}
+
+#[test]
+fn copies_of_a_sole_voters_directory_bootstrap_a_new_cluster() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let (dir, copies) = (dir.path(), dir.path().join("copies"));
+    run(async {
+        let ports: Ports = ["a", "b", "c"].map(|name| (name, free_port())).into();
+        let sole = start(config("a", &ports[..1], Some(dir))).expect("the member starts");
+        write_with_retry(&sole.handle(), "k", "v").await;
+        let old = sole.handle().identity().cluster;
+        sole.stop();
+        let started = ["a", "b", "c"].map(|name| {
+            copy_dir(&dir.join("a"), &copies.join(name));
+            std::fs::write(copies.join(name).join(COPIED_FILE), "").expect("the file can be created");
+            start(config(name, &ports, Some(&copies))).expect("the copy starts")
+        });
+        let mut members = Vec::new();
+        for member in started {
+            members.push(resume_after_merge(member).await);
+        }
+        for member in &members {
+            assert_eq!(read(&member.handle(), "k").await.as_deref(), Some("v"));
+            assert_ne!(member.handle().identity().cluster, old);
+        }
+        wait_until_voters_are_at(&members[0], &ports).await;
+    });
+}
+
+#[test]
+fn confirmation_is_deleted_whenever_the_member_has_a_leader() {
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
+    let member = start(config("a", &[("a", free_port())], Some(dir.path()))).expect("the member starts");
+    let file = dir.path().join("a").join(MOVED_FILE);
+    run(async {
+        // The first file may be deleted as a part of the start.
+        for _ in 0..2 {
+            std::fs::write(&file, "").expect("the file can be created");
+            wait_for_members(&member.handle(), "the confirmation is deleted", |_| !file.exists()).await;
+        }
+    });
+}
+
 fn read_frame(stream: &mut impl Read) -> Frame {
     let (mut bytes, mut byte) = (Vec::new(), [0]);
     while Frame::len_of(&bytes).expect("the frame header is valid") != Some(bytes.len()) {

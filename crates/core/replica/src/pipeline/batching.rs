@@ -160,6 +160,11 @@ impl MessageDelayer {
         Self { linger_nanos, streak_min, ..Self::default() }
     }
 
+    /// Drops the delayed messages and the heuristics for `follower`.
+    pub fn discard(&mut self, follower: MemberId) {
+        self.followers.remove(&follower);
+    }
+
     /// Ensures that `member` is notified immediately of commits up to `index`.
     pub fn await_commit(&mut self, member: MemberId, index: LogIndex) {
         self.followers.entry(member).or_default().awaited_commit = Some(index);

@@ -183,6 +183,9 @@ pub enum LogInput {
     MembersReported { reporter: MemberId, members: MemberList },
     /// An admitted member rejected its membership offer.
     OfferRejected { member: MemberId },
+    /// The log loop sends this to itself, after the member list with which the transport disconnects the old
+    /// process of a moved member. All frames of that process precede it.
+    OldProcessDisconnected { member: MemberId },
     /// A stage failed permanently.
     Failed { reason: String },
     /// The watchdog found that a part of this member makes no progress (`true`), or that all parts do again

@@ -91,3 +91,18 @@ fn erasure_waits_for_a_reader_of_the_old_files() {
     erase_until_idle(&mut fixture);
     assert!(!fixture.store.is_erasing() && !disk_holds(&disk, SECRETS[2]));
 }
+
+#[test]
+fn erasure_that_is_requested_during_another_follows_it() {
+    let disk = MemoryDisk::new();
+    let mut fixture = store_with_removed_secrets(&disk);
+    let reader = fixture.store.pin();
+    fixture.store.begin_erasure(1);
+    erase_until_idle(&mut fixture);
+    fixture.store.begin_erasure(2);
+    drop(reader);
+    fixture.store.erasure_step().expect("the step succeeds");
+    assert_eq!(fixture.store.last_erasure(), 1, "the first erasure was not restarted");
+    erase_until_idle(&mut fixture);
+    assert_eq!(fixture.store.last_erasure(), 2);
+}

@@ -29,6 +29,12 @@ pub const ALL: &[Scenario] = &[
         small_files(plan, settings);
         (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0);
     }),
+    Scenario::new("the-quorum-needs-a-follower-that-is-an-erasure-ahead", follower_is_an_erasure_ahead).tune(
+        |plan, settings| {
+            small_files(plan, settings);
+            (settings.checkpoint_entries, settings.log_retained_bytes) = (15, 0);
+        },
+    ),
 ];
 
 const SECOND: u64 = 1_000_000_000;
@@ -200,5 +206,27 @@ fn snapshot_from_slower_member(s: &mut Script) -> CheckResult {
         "the follower installed files that predate its erasure"
     );
     drop(reader);
+    wait_for_all_reports(s)
+}
+
+/// A follower reports two erasures while the leader is still in the first. It then needs a snapshot, and the leader
+/// can commit nothing without it.
+fn follower_is_an_erasure_ahead(s: &mut Script) -> CheckResult {
+    let leader = s.wait_for_leader()?;
+    let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    write_secrets(s, leader)?;
+    remove_secrets(s, leader)?;
+    let reader = s.store(leader).map(quorate_store::Store::export);
+    for _ in 0..2 {
+        s.erase(leader, &[KEY, VALUE, EVENT, UPLOADED])?;
+        s.wait_until("the follower has reported", |s| s.has_erased(lagging))?;
+    }
+    s.isolate(lagging);
+    put_many(s, leader, 60, 100)?;
+    s.crash(other, CrashKind::Power);
+    s.heal();
+    drop(reader);
+    s.wait_until("the leader has reported", |s| s.has_erased(leader))?;
+    s.start(other)?;
     wait_for_all_reports(s)
 }

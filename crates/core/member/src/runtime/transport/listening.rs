@@ -160,9 +160,8 @@ async fn serve_connection(
             }
         })?;
         received.count(frame.len());
-        check_still_admitted(state, &hello, token)?;
         let mut input = LogInput::Frame { from, frame };
-        while let Err(rejected_input) = state.log.submit(input) {
+        while let Some(rejected_input) = submit_if_admitted(state, &hello, token, input)? {
             input = rejected_input;
             tokio::time::sleep(QUEUE_FULL_PAUSE).await;
         }
@@ -319,19 +318,27 @@ pub(super) fn record_incarnation(state: &TransportState, hello: &Hello) -> Resul
     Ok(())
 }
 
-/// Fails if an admitted peer has since been removed or moved, or has turned out to be a different incarnation.
-fn check_still_admitted(
+/// Queues `input` for the log loop, or returns it if the queue is full. Fails if the peer is no longer admitted.
+fn submit_if_admitted(
     state: &TransportState,
     hello: &Hello,
     token: PeerToken,
-) -> Result<(), HandshakeRejection> {
-    let is_verified = locked(&state.peer_tokens).is_verified(hello.member, token);
+    input: LogInput,
+) -> Result<Option<LogInput>, HandshakeRejection> {
+    check_still_member(state, hello)?;
+    // Holding the lock ensures that no frame is queued after a move has revoked its token.
+    let tokens = locked(&state.peer_tokens);
+    if !tokens.is_verified(hello.member, token) {
+        return Err(HandshakeRejection::Superseded { member: hello.member });
+    }
+    Ok(state.log.submit(input).err())
+}
+
+/// Fails if an admitted peer has since been removed, or has turned out to be a different incarnation.
+fn check_still_member(state: &TransportState, hello: &Hello) -> Result<(), HandshakeRejection> {
     let members = locked(&state.members);
     if members.was_removed(hello.member) {
         return Err(HandshakeRejection::Removed { member: hello.member });
-    }
-    if !is_verified {
-        return Err(HandshakeRejection::Superseded { member: hello.member });
     }
     handshake::check_incarnation(&members, &locked(&state.provisional_peers), hello.member, hello.incarnation)
 }

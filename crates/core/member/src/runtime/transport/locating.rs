@@ -27,7 +27,7 @@ use crate::handle::MemberHandle;
 use crate::locks::locked;
 use crate::runtime::StopReason;
 use crate::runtime::copies::sync_dir;
-use crate::runtime::ownership::{MOVED_FILE, configured_size, is_name_taken, marker_path};
+use crate::runtime::ownership::{MOVED_FILE, awaits_copies, configured_size, is_name_taken, marker_path};
 
 /// The interval at which a member that has just started checks for a leader.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,6 +46,8 @@ pub(super) struct LocatorSettings {
     moved_file: Option<PathBuf>,
     /// Whether the directory is known to be another member's, so that it must never take that member's place.
     is_only_a_copy: bool,
+    /// Whether this process does not campaign, so that only a cluster of copies lets it continue.
+    awaits_copies: bool,
     /// The end of the log at startup.
     pub log_end: SnapshotId,
     election_timeout: Duration,
@@ -63,6 +65,7 @@ impl LocatorSettings {
             cluster_size: configured_size(config),
             moved_file: marker_path(config, MOVED_FILE),
             is_only_a_copy: is_name_taken(config, stages.identity, &stages.committed_members),
+            awaits_copies: awaits_copies(config, stages.identity, &stages.committed_members),
             log_end: stages.log_end,
             election_timeout: config.election_timeout,
         }
@@ -106,6 +109,9 @@ impl Locator {
             sleep(IDLE_INTERVAL).await;
             if self.handle.status().leader.is_none() {
                 self.locate(self.configured_urls()).await;
+            } else {
+                // A confirmation that stayed would apply to a later start, or to a copy.
+                self.state.locator.consume_confirmation();
             }
         }
     }
@@ -224,8 +230,11 @@ impl Locator {
         }
         let is_confirmed = settings.confirmation().is_some();
         let has_seen_peer = found.iter().any(|found| self.is_peer(found));
+        let copies = 1 + reports.iter().filter(|other| other.identity == own.identity).count();
+        if settings.awaits_copies {
+            return SearchOutcome::Blocked(Obstacle::Copies(copies));
+        }
         if settings.is_only_a_copy || (settings.cluster_size > 1 && !has_seen_peer && !is_confirmed) {
-            let copies = 1 + reports.iter().filter(|other| other.identity == own.identity).count();
             return match copies {
                 1 if !self.is_displaced() => SearchOutcome::Waiting,
                 1 => SearchOutcome::blocked("none of the configured nodes responds as a member".to_owned()),

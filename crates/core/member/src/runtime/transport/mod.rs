@@ -310,7 +310,8 @@ fn dial_all(state: &Arc<TransportState>) {
     peers.remove(&state.identity.member);
     queues.retain(|id, queue| {
         let Some(peer) = peers.get(id) else { return false };
-        if !shares_address(&peer.peer_urls, &queue.urls) {
+        // The process that was verified may be the one at an address that is no longer listed.
+        if queue.urls.iter().any(|url| !shares_address(&peer.peer_urls, std::slice::from_ref(url))) {
             locked(&state.peer_tokens).forget_moved(*id);
         }
         peer.peer_urls == queue.urls

@@ -13,7 +13,9 @@ use crate::pipeline::{ErasureInput, LogInput, StageOutput};
 pub(super) struct ErasureWatch {
     /// Whether the fields below reflect the erasure table.
     pub is_current: bool,
-    /// The last erasure that this member has started.
+    /// The last erasure that has been requested of the store.
+    requested: u64,
+    /// The last erasure that the log loop has been told to carry out and report.
     started: u64,
     /// The last erasure for which the log has this member's report.
     reported: u64,
@@ -26,7 +28,9 @@ impl ApplyStage {
         !self.erasures.is_current && !self.models.has_background_work() && self.running.is_none()
     }
 
-    /// Starts the erasure that the log calls for, unless an earlier one is still running.
+    /// Starts the erasure that the log calls for. The log loop's part waits until the previous one is reported.
+    /// The store's part must not: that report may need a follower that declines snapshots until this store has
+    /// caught up with its erasures.
     pub(super) fn follow_erasures(&mut self, out: &mut Vec<StageOutput>) {
         if !self.has_erasure_work() {
             return;
@@ -43,12 +47,15 @@ impl ApplyStage {
             self.checkpoint_requested |= watch.started > 0;
         }
         let is_outstanding = reported.min(self.store.last_erasure()) < begun;
-        if is_outstanding && watch.started < begun && watch.started <= reported {
-            watch.started = begun;
+        if is_outstanding && watch.requested < begun {
+            watch.requested = begun;
             tracing::info!(erasure = begun, "erasing removed data from this member's files");
             self.store.begin_erasure(begun);
             // The checkpoint also wakes the stage that does the store's background work.
             self.checkpoint_requested = true;
+        }
+        if is_outstanding && watch.started < begun && watch.started <= reported {
+            watch.started = begun;
             out.push(LogInput::Erasure(ErasureInput::Started { number: begun }).into());
         }
     }

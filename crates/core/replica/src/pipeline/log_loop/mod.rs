@@ -43,7 +43,7 @@ use bytes::Bytes;
 use quorate_consensus::{
     Consensus, Entry, EntryKind, Membership, MembershipChange, MembershipEntry, Observation, Role,
 };
-use quorate_ids::{ClusterTime, LogIndex, Monotonic, WallTime};
+use quorate_ids::{ClusterTime, LogIndex, MemberId, Monotonic, WallTime};
 
 use self::backlog::ApplyBacklog;
 pub use self::config::{LogLoopConfig, QueueLengths};
@@ -108,10 +108,13 @@ pub struct LogLoop {
     space: DiskSpaceTracker,
     stalls: StallTracker,
     table_hashes: DivergenceDetector,
+    /// One entry for each move whose [`LogInput::OldProcessDisconnected`] is outstanding.
+    replaced_peers: Vec<MemberId>,
 
     // This member.
     /// The peer URLs at which this process runs, which the member list may not have yet.
     advertised_urls: Vec<String>,
+    may_campaign: bool,
     ticker: Ticker,
     startup: Startup,
     handover: LeadershipHandover,
@@ -151,7 +154,9 @@ impl LogLoop {
             space: DiskSpaceTracker::new(&config),
             stalls: StallTracker::new(&config),
             table_hashes: DivergenceDetector::default(),
+            replaced_peers: Vec::new(),
             advertised_urls: Vec::new(),
+            may_campaign: true,
             quorum_loss: QuorumLossReporter::new(timeout_nanos),
             ticker: Ticker::new(&config, now.monotonic),
             startup: Startup::new(&config, membership.membership_state(), &consensus, now.monotonic),
@@ -267,6 +272,7 @@ impl LogLoop {
                 self.respond_to_join_request(request_id, request, is_admitting, now)
             }
             LogInput::OfferRejected { member } => self.on_offer_rejected(member, now),
+            LogInput::OldProcessDisconnected { member } => self.on_old_process_disconnected(member),
 
             // The other stages.
             LogInput::Written { number } => self.batch_written(number, now),
@@ -356,7 +362,7 @@ impl LogLoop {
         if ticks == 0 {
             return;
         }
-        let is_waiting = self.startup.is_waiting() || self.awaits_own_move();
+        let is_waiting = self.startup.is_waiting() || !self.may_campaign || self.awaits_own_move();
         for _ in 0..ticks {
             // A follower with a stalled disk must not start an election.
             if !is_waiting && (self.is_leader() || !self.wal.is_stalled(now.monotonic)) {

@@ -39,6 +39,8 @@ impl LogLoop {
 
     fn route_frame(&mut self, from: MemberId, frame: Frame, frame_bytes: usize, now: CurrentTime) {
         match frame {
+            // These may acknowledge entries that only the process at the old address has.
+            Frame::Raft(_) | Frame::SnapshotStatus { .. } if self.replaced_peers.contains(&from) => {}
             Frame::Raft(bytes) => self.receive_raft_message(from, &bytes, now),
             Frame::Forward { term, requests } => {
                 self.writes.accept_forwarded(ForwardedBatch { from, term, requests }, frame_bytes);

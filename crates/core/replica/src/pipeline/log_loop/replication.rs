@@ -210,10 +210,10 @@ impl LogLoop {
             self.membership.set_raft_membership(raft_membership.map_err(|error| apply_error(entry, error))?);
         }
         if outcome.is_ok() {
-            self.forget_old_process(request);
             self.transport.retain_members(self.membership.members());
             self.versions.retain_members(self.membership.members(), &mut self.out);
             self.wal.persist_membership(self.membership.publish(&mut self.out));
+            self.forget_old_process(request);
             self.membership.prune_provisional_peers(&mut self.out);
             let (membership_state, last_index) = (self.membership.membership_state(), self.wal.last_index());
             events::publish_applied_change(

@@ -105,6 +105,11 @@ impl RaftTransport {
         self.traffic.on_connection_lost(peer);
     }
 
+    /// Drops the messages that are delayed for `peer`.
+    pub fn discard_delayed(&mut self, peer: MemberId) {
+        self.delayed.discard(peer);
+    }
+
     pub fn role_changed(&mut self, now: Monotonic, out: &mut Outbox) {
         self.flush(now, out);
         self.traffic.role_changed();
