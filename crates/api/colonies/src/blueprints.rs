@@ -436,6 +436,7 @@ impl ColoniesState {
                 ..document
             });
         }
+        check_history_is_complete(&rendered, limit)?;
         Ok(ResponsePayload::json(&rendered))
     }
 
@@ -487,6 +488,19 @@ impl ColoniesState {
     }
 }
 
+/// Fails if a request for `limit` changes reaches back to changes that are no longer stored.
+fn check_history_is_complete(newest_first: &[BlueprintHistory], limit: usize) -> Result<(), ColoniesError> {
+    let stored = newest_first.len();
+    let is_trimmed = stored as u64 >= jobs::BLUEPRINT_CHANGES_MAX
+        && newest_first.last().is_some_and(|oldest| oldest.changetype != "create");
+    if is_trimmed && limit > stored {
+        return Err(ColoniesError::bad_request(format!(
+            "only the last {stored} changes of this blueprint are stored; set a limit from 1 to {stored}"
+        )));
+    }
+    Ok(())
+}
+
 /// Returns a history entry for a blueprint, without the fields that the model stores itself.
 fn history_entry(blueprint: &objects::Blueprint, change_type: &str) -> BlueprintHistory {
     BlueprintHistory {
@@ -506,4 +520,22 @@ fn with_valid_times(mut definition: BlueprintDefinition) -> BlueprintDefinition 
         *text = format_time(quorate_colonies_wire::parse_time_nanos(text));
     }
     definition
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_beyond_a_trimmed_history_is_rejected() {
+        let is_served = |stored: usize, oldest: &str, limit: usize| {
+            let change = || BlueprintHistory { changetype: oldest.to_owned(), ..BlueprintHistory::default() };
+            let history: Vec<_> = std::iter::repeat_with(change).take(stored).collect();
+            check_history_is_complete(&history, limit).is_ok()
+        };
+        assert!(is_served(999, "update", usize::MAX));
+        assert!(is_served(1000, "create", usize::MAX));
+        assert!(is_served(1000, "update", 1000));
+        assert!(!is_served(1000, "update", 1001));
+    }
 }

@@ -23,8 +23,10 @@ const EMPTY_ARRAY: &str = "[]";
 /// The number of a workflow's processes that are read under one lock. A submitted workflow has fewer.
 const NODES_PER_PAGE: usize = 1024;
 /// A process that is not running is rendered without its parents' outputs if they exceed this fraction of the response
-/// budget. Otherwise neither the process nor any list that contains it could be read.
+/// budget. Otherwise neither the process nor any list that contains it could be read. Its `errors` report this.
 const CLOSED_INPUT_BUDGET_DIVISOR: usize = 4;
+const INPUT_OMITTED_ERRORS: &str = "[\"The outputs of this process's parents are omitted from 'in', because they are \
+                                    too large for a response; read them from the parents\"]";
 
 /// A process as it is sent to clients. JSON that a client supplied is passed through verbatim.
 #[derive(Serialize)]
@@ -65,6 +67,8 @@ struct ProcessSnapshot {
     children: Vec<ObjectNumber>,
     /// The outcomes of the parents, in order.
     parent_outcomes: Vec<BodyLocation>,
+    /// Whether `parent_outcomes` was left empty because they are too large.
+    is_input_omitted: bool,
 }
 
 impl ProcessSnapshot {
@@ -81,7 +85,9 @@ impl ProcessSnapshot {
             Vec::new()
         };
         let input_bytes: u64 = parent_outcomes.iter().map(|body: &BodyLocation| u64::from(body.len)).sum();
-        if process.state != ProcessState::Running && input_bytes > closed_input_bytes_max as u64 {
+        let is_input_omitted =
+            process.state != ProcessState::Running && input_bytes > closed_input_bytes_max as u64;
+        if is_input_omitted {
             parent_outcomes.clear();
         }
         Some(Self {
@@ -93,6 +99,7 @@ impl ProcessSnapshot {
             parents,
             children,
             parent_outcomes,
+            is_input_omitted,
             process,
         })
     }
@@ -151,6 +158,9 @@ impl ColoniesState {
                 ProcessOutcome::Success { output: text } => out = text,
                 ProcessOutcome::Failure { errors: text } => errors = text,
             }
+        }
+        if snapshot.is_input_omitted {
+            errors = jobs::concat_json_arrays([errors.as_str(), INPUT_OMITTED_ERRORS]);
         }
         let attributes = self.render_attributes(self.id_salt(), number, &snapshot, &submitted).await?;
         let spec = spec_of(&submitted.spec, arguments.as_deref());

@@ -173,6 +173,13 @@ pub(super) fn workflow_template(text: &str, colony: &Name) -> Result<WorkflowTem
     let value: serde_json::Value = serde_json::from_str(text).map_err(invalid_json)?;
     let mut workflow: WorkflowSpec =
         serde_json::from_value(quorate_colonies_wire::normalize_json(value, &[])).map_err(invalid_json)?;
+    // Colonies would submit the workflow to the other colony, without authorization.
+    if !workflow.colonyname.is_empty() && workflow.colonyname != colony.as_str() {
+        return Err(ColoniesError::bad_request(format!(
+            "the workflow specification names another colony than <{colony}>, to which its cron or generator \
+             belongs; add the cron or generator to the colony that should run the workflow"
+        )));
+    }
     workflow.colonyname = colony.as_str().to_owned();
     if workflow.functionspecs.is_empty() {
         return Err(ColoniesError::bad_request("the workflow specification has no functions"));
@@ -236,6 +243,16 @@ mod tests {
                 .message
                 .contains("101025 dependencies")
         );
+    }
+
+    #[test]
+    fn template_cannot_name_another_colony() {
+        let own = Name::try_from("own").expect("the name is short enough");
+        let status = |colony: &str| {
+            let text = format!(r#"{{"colonyname":"{colony}","functionspecs":[{{"nodename":"a"}}]}}"#);
+            workflow_template(&text, &own).err().map(|error| error.status)
+        };
+        assert_eq!(["", "own", "other"].map(status), [None, None, Some(400)]);
     }
 
     #[test]

@@ -1,9 +1,12 @@
 //! Converts between XML and JSON. An element maps to a field, repeated elements map to an array, and an
-//! attribute maps to a field whose name starts with `@`.
+//! attribute maps to a field whose name starts with `@`. Names keep their namespace prefixes, and
+//! namespace declarations count as attributes.
 
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
+use xml::name::OwnedName;
+use xml::namespace::Namespace;
 use xml::reader::{EventReader, XmlEvent};
 
 use crate::error::EventStoreError;
@@ -51,6 +54,8 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
     let (mut open, mut root) = (Vec::<(Map<String, Value>, String)>::new(), None);
     // The size of the namespaces in scope at each open element, and that of all copies so far.
     let (mut scope_bytes, mut namespace_bytes) = (Vec::new(), 0);
+    // The namespaces in scope at each open element.
+    let mut scopes = Vec::<Namespace>::new();
     for event in EventReader::new(body) {
         match event.map_err(|error| invalid(&error.to_string()))? {
             XmlEvent::Doctype { .. } => return Err(invalid("DOCTYPE declarations are not allowed")),
@@ -73,8 +78,10 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
                 }
                 let fields = attributes
                     .into_iter()
-                    .map(|attribute| (format!("@{}", attribute.name.local_name), attribute.value.into()));
-                open.push((fields.collect(), String::new()));
+                    .map(|attribute| (format!("@{}", qualified(attribute.name)), attribute.value.into()));
+                scopes.truncate(open.len());
+                open.push((declarations(&namespace, scopes.last()).chain(fields).collect(), String::new()));
+                scopes.push(namespace);
             }
             XmlEvent::Characters(chunk) | XmlEvent::CData(chunk) => {
                 if let Some((_, text)) = open.last_mut() {
@@ -89,7 +96,7 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
                     fields.extend((!text.is_empty()).then(|| (TEXT_FIELD.to_owned(), text.into())));
                     fields.into()
                 };
-                match open.last_mut().map(|(fields, _)| fields.entry(name.local_name).or_insert(Value::Null))
+                match open.last_mut().map(|(fields, _)| fields.entry(qualified(name)).or_insert(Value::Null))
                 {
                     None => root = Some(value),
                     Some(field @ Value::Null) => *field = value,
@@ -101,6 +108,26 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, EventStoreError> {
         }
     }
     root.ok_or_else(|| invalid("it has no root element"))
+}
+
+/// Returns a name with its namespace prefix, if it has one.
+fn qualified(name: OwnedName) -> String {
+    match name.prefix {
+        Some(prefix) => format!("{prefix}:{}", name.local_name),
+        None => name.local_name,
+    }
+}
+
+/// Returns a field for each namespace that is in an element's scope and not in that of its parent.
+fn declarations(scope: &Namespace, parent: Option<&Namespace>) -> impl Iterator<Item = (String, Value)> {
+    scope.0.iter().filter_map(move |(prefix, uri)| {
+        let inherited = parent.and_then(|parent| parent.0.get(prefix)).map_or("", String::as_str);
+        if uri == inherited || matches!(prefix.as_str(), "xml" | "xmlns") {
+            return None;
+        }
+        let field = if prefix.is_empty() { "@xmlns".to_owned() } else { format!("@xmlns:{prefix}") };
+        Some((field, uri.as_str().into()))
+    })
 }
 
 /// Converts a field name to an XML name. Characters that XML names do not allow are escaped by code point, as
@@ -162,6 +189,13 @@ mod tests {
             |elements| format!(r#"<r xmlns:n="{}">{}</r>"#, "u".repeat(1 << 16), "<a/>".repeat(elements));
         assert!(parse(document(10).as_bytes()).is_ok());
         assert!(parse(document(5000).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn prefixes_and_namespace_declarations_are_kept() {
+        let body = r#"<r><d xmlns="u" xmlns:a="v" id="1" a:id="2"><n>3</n><a:n>4</a:n></d><e>5</e></r>"#;
+        let data = json!({ "@xmlns": "u", "@xmlns:a": "v", "@id": "1", "@a:id": "2", "n": "3", "a:n": "4" });
+        assert_eq!(parse(body.as_bytes()), Ok(json!({ "d": data, "e": "5" })));
     }
 
     #[test]

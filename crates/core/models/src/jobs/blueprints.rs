@@ -19,7 +19,7 @@ use super::tables::{JOBS_NAMES, JOBS_OBJECTS};
 use super::{colonies, crons, numbering};
 
 /// The number of history entries that a blueprint retains.
-const CHANGES_MAX: u64 = 1000;
+pub const BLUEPRINT_CHANGES_MAX: u64 = 1000;
 
 /// Checks that the sender may manage blueprints, which members and the owner may. The owner's processes are
 /// started in the colony's name.
@@ -121,7 +121,7 @@ fn start_reconciliation(
 /// Removes the oldest history entry of a blueprint that has no capacity for another.
 fn trim_history(context: &mut ApplyContext<'_>, colony: ObjectNumber, blueprint: ObjectNumber) {
     let prefix = objects::name_prefix(ObjectKind::BlueprintChange, colony, &blueprint.key());
-    if rows::count_with_prefix(context.tables, JOBS_NAMES, &prefix) >= CHANGES_MAX
+    if rows::count_with_prefix(context.tables, JOBS_NAMES, &prefix) >= BLUEPRINT_CHANGES_MAX
         && let Some(key) = rows::first_key(context.tables, JOBS_NAMES, &prefix)
         && let Some(oldest) = objects::get::<BlueprintChange>(context.tables, listed_number(&key))
     {

@@ -4,7 +4,7 @@
 //! effect if another command has already changed it. A cron therefore never fires twice, even across leader
 //! changes.
 
-use quorate_store::Tables;
+use quorate_store::{BodyLocation, Tables};
 
 use super::apply_context::{ActionResult, ActionStop, ApplyContext};
 use super::command::{NewCron, ProcessOutcome, WorkflowTemplate};
@@ -32,7 +32,7 @@ const COLONY_BURST_NANOS: u64 = 1_000_000_000;
 /// More than any run can cost. A colony that is postponed further into the future ran its crons while the
 /// leader's clock was ahead.
 const COLONY_DELAY_NANOS_MAX: u64 = 15_000_000_000;
-/// Only this many processes of the previous workflow can pass on their output.
+/// The maximum number of processes in a workflow whose outputs are passed on to the next run.
 const PREVIOUS_PROCESSES_MAX: usize = 4096;
 
 /// Concatenates JSON arrays. Returns an empty string if all of them are empty.
@@ -170,9 +170,8 @@ fn start_cron(
     context.charge_body(&body);
     let template = WorkflowTemplate::decode(&body);
     lifecycle::check_capacity(context, cron.value.colony, template.jobs.len())?;
-    let leaves = cron.value.previous.map(|graph| self::leaves(context, graph)).unwrap_or_default();
-    let outcomes = leaves.iter().filter_map(|leaf| context.tables.get(JOBS_OUTCOMES, &leaf.key())?.body);
-    let outcomes = context.bodies(rows::take_within_bytes(outcomes, START_INPUT_BYTES_MAX as u64))?;
+    let previous = cron.value.previous.map_or(Ok(Vec::new()), |graph| leaf_outcomes(context, graph));
+    let outcomes = context.bodies(previous.iter().flatten().copied())?;
     let outputs: Vec<String> = outcomes.iter().filter_map(|body| output_of(body)).collect();
     let input = StartInput::Outputs(concat_json_arrays(outputs.iter().map(String::as_str)));
     let initiator = Initiator { id: cron.value.creator, name: cron.value.creator_name.clone() };
@@ -183,18 +182,45 @@ fn start_cron(
         cron,
         Cron { next_run: next, last_run: context.now(), previous: Some(graph), ..cron.value.clone() },
     );
+    // The run must not proceed with part of its input. Skipping it would stop the cron for good and leave no
+    // trace, whereas a failed workflow shows the reason and has no outputs that could block the next run.
+    if let Err(excess) = previous {
+        let reason =
+            format!("The cron cannot pass on the outputs of its previous workflow, because {excess}");
+        workflows::fail_new_graph(context, graph, &reason);
+    }
     Ok(())
 }
 
-/// Returns the processes of a workflow that have no children.
-fn leaves(context: &mut ApplyContext<'_>, graph: ObjectNumber) -> Vec<ObjectNumber> {
+/// The reason why the outputs of a workflow cannot be passed on.
+#[derive(Debug, thiserror::Error)]
+enum ExcessOutputs {
+    #[error("that workflow has more than {} processes; add fewer children", PREVIOUS_PROCESSES_MAX)]
+    Processes,
+    #[error("they exceed {} MiB; pass large data as files", START_INPUT_BYTES_MAX >> 20)]
+    Bytes,
+}
+
+/// Returns the outcomes of all processes of a workflow that have no children.
+fn leaf_outcomes(
+    context: &mut ApplyContext<'_>,
+    graph: ObjectNumber,
+) -> Result<Vec<BodyLocation>, ExcessOutputs> {
     if get_graph(context.tables, graph).is_none() {
-        return Vec::new();
+        return Ok(Vec::new());
     }
-    let mut members = EdgeKind::Member.of(graph).read(context.tables, PREVIOUS_PROCESSES_MAX);
+    let members = EdgeKind::Member.of(graph).read(context.tables, PREVIOUS_PROCESSES_MAX + 1);
     context.charge(members.len());
-    members.retain(|member| EdgeKind::Child.of(*member).is_empty(context.tables));
-    members
+    if members.len() > PREVIOUS_PROCESSES_MAX {
+        return Err(ExcessOutputs::Processes);
+    }
+    let outcomes: Vec<BodyLocation> = members
+        .iter()
+        .filter(|member| EdgeKind::Child.of(**member).is_empty(context.tables))
+        .filter_map(|leaf| context.tables.get(JOBS_OUTCOMES, &leaf.key())?.body)
+        .collect();
+    let fitting = rows::take_within_bytes(outcomes.iter().copied(), START_INPUT_BYTES_MAX as u64).count();
+    if fitting == outcomes.len() { Ok(outcomes) } else { Err(ExcessOutputs::Bytes) }
 }
 
 fn output_of(body: &[u8]) -> Option<String> {

@@ -77,6 +77,7 @@ pub use aliases::{id_of, number_by_alias};
 pub use apply_context::STEP_WORK_MAX;
 pub use attributes::{attribute_id, process_of_attribute};
 pub use backlog::{BacklogEntry, HistoryItem, backlog, last_position, written_position};
+pub use blueprints::BLUEPRINT_CHANGES_MAX;
 pub use blueprints::reconcile_cron_name;
 pub use channels::{CHANNEL_ENTRIES_MAX, CHANNEL_PAYLOAD_BYTES_MAX, ChannelEntry, entries};
 pub use codec::{DecodeError, decode, encode};

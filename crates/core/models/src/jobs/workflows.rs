@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::apply_context::{ActionResult, ApplyContext, STEP_WORK_MAX, StepResult};
-use super::command::{JobSpec, NewChild};
+use super::command::{JobSpec, NewChild, ProcessOutcome};
 use super::edges::{EDGES_PER_ROW, EdgeKind};
 use super::graph::{GraphBody, ProcessGraph, StartInput};
 use super::ids::ObjectNumber;
@@ -127,6 +127,17 @@ pub(super) fn advance_graph(
         }
         _ => abort(context, graph, state),
     }
+}
+
+/// Fails a workflow that the current command has started. Its first process reports `reason`, which must not
+/// need escaping in JSON.
+pub(super) fn fail_new_graph(context: &mut ApplyContext<'_>, graph: ObjectNumber, reason: &str) {
+    let Some(first) = EdgeKind::Member.of(graph).read(context.tables, 1).pop() else { return };
+    let before = get_process(context.tables, first).expect("the process was just created");
+    let outcome = ProcessOutcome::Failure { errors: format!("[\"{reason}\"]") };
+    lifecycle::put_outcome(context.tables, first, &outcome);
+    lifecycle::set_final_state(context, first, &before, ProcessState::Failed);
+    abort(context, graph, ProcessState::Failed);
 }
 
 /// Ends all open processes of a workflow in `state`. None of them is assigned from now on.

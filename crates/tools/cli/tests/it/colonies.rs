@@ -426,6 +426,7 @@ fn process_whose_inputs_exceed_the_response_budget_fails_and_stays_readable() {
     let last =
         colony_env.call_json(&json!({ "msgtype": "getprocessmsg", "processid": graph["processids"][12] }));
     assert!(last["state"] == 3 && last["errors"].to_string().contains("cannot be assigned"), "{last}");
+    assert!(last["errors"][1].to_string().contains("are omitted"), "{last}");
 }
 
 /// A minimal WebSocket client.

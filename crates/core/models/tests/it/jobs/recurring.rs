@@ -1,9 +1,9 @@
 //! Tests of crons and generators.
 
 use quorate_models::jobs::{
-    Command, JobsAction, ListFilter, NewCron, NewGenerator, ObjectNumber, ProcessState,
+    Command, JobsAction, ListFilter, NewCron, NewGenerator, ObjectNumber, ProcessOutcome, ProcessState,
     START_INPUT_BYTES_MAX, ScanCursor, Schedule, StartInput, WorkflowTemplate, find, members_of_graph,
-    start_input, visit_graphs,
+    outcome, start_input, visit_graphs,
 };
 
 use super::machine::{COLONY, JobsMachine, OWNER, USER, job, name};
@@ -125,7 +125,7 @@ fn generator_starts_with_the_packed_arguments() {
 }
 
 #[test]
-fn output_that_exceeds_the_input_limit_is_omitted() {
+fn run_fails_if_the_previous_outputs_exceed_the_input_limit() {
     let mut machine = JobsMachine::new(1);
     let workflow = WorkflowTemplate { spec: "{}".to_owned(), jobs: vec![job("worker"); 1000] };
     let cron = machine.apply_stored(USER, JobsAction::AddCron(NewCron { workflow, ..cron(10, false) }));
@@ -135,9 +135,18 @@ fn output_that_exceeds_the_input_limit_is_omitted() {
         machine.succeed(0, process, &output);
     }
     machine.apply_stored(USER, JobsAction::RunCron { cron });
+    machine.finish_tasks();
     let graph = graphs(&machine)[1];
+    let members = members_of_graph(&machine.store.read(), graph);
+    assert!(members.iter().all(|member| machine.state(*member) == ProcessState::Failed));
+    let location = outcome(&machine.store.read(), members[0]).expect("the first process has errors");
+    let reported = ProcessOutcome::decode(&machine.store.load(location).expect("the body is readable"));
+    assert!(matches!(reported, ProcessOutcome::Failure { errors } if errors.contains("exceed 16 MiB")));
+    // The failed run does not block the next one.
+    machine.apply_stored(USER, JobsAction::RunCron { cron });
+    let graph = graphs(&machine)[2];
     let first = members_of_graph(&machine.store.read(), graph)[0];
-    assert!(input_of(&machine, first) == StartInput::Outputs("[1]".to_owned()));
+    assert_eq!(machine.state(first), ProcessState::Waiting);
 }
 
 #[test]
