@@ -242,12 +242,13 @@ impl Config {
         let colonies = self.colonies_config();
         // A single server has no list of servers.
         let own = (self.name.clone(), ColoniesPorts { relay: 0, api: colonies.advertised.port });
+        let own = self.serves(Api::Colonies).then_some(own);
         AdminConfig {
             mode,
             requires_auth: self.eventstore.admin_password.is_some(),
             trusts_local_clients: is_open && !self.peer_tls().requires_client_certs(),
             bcrypt_cost: self.auth.bcrypt_cost,
-            colonies_ports: [own].into_iter().chain(colonies.servers.into_iter().map(ports)).collect(),
+            colonies_ports: own.into_iter().chain(colonies.servers.into_iter().map(ports)).collect(),
         }
     }
 

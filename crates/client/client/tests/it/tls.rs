@@ -112,8 +112,9 @@ async fn untrusted_clients_get_an_error_and_their_writes_are_not_applied() {
     assert!(error.message().contains("certificate"), "{error}");
     let error = rejected_put(&server, trusting.clone().server_name("another.host")).await;
     assert_eq!(error.kind(), ErrorKind::Unreachable, "{error}");
+    // Without a CA, the client trusts the system's certificates, of which a machine may have none.
     let error = rejected_put(&server, ClientTls::new()).await;
-    assert_eq!(error.kind(), ErrorKind::Config, "{error}");
+    assert!(matches!(error.kind(), ErrorKind::Unreachable | ErrorKind::Config), "{error}");
     let error = rejected_put(&server, ClientTls::new().ca_file(dir.path().join("none.pem"))).await;
     assert!(error.kind() == ErrorKind::Config && error.message().contains("none.pem"), "{error}");
     assert!(server.client().get("k").await.expect("the get succeeds").is_none(), "nothing was applied");
