@@ -39,14 +39,22 @@ pub struct ImportReq {
     #[prost(bool, tag = "3")]
     pub is_last: bool,
     #[prost(message, repeated, tag = "4")]
-    pub events: ::prost::alloc::vec::Vec<super::streams::read_resp::read_event::RecordedEvent>,
+    pub events: ::prost::alloc::vec::Vec<
+        super::streams::read_resp::read_event::RecordedEvent,
+    >,
 }
 /// Generated client implementations.
 #[cfg(feature = "client")]
 pub mod imports_client {
-    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
-    use tonic::codegen::http::Uri;
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     #[derive(Debug, Clone)]
     pub struct ImportsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -66,18 +74,22 @@ pub mod imports_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ImportsClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ImportsClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ImportsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -119,12 +131,20 @@ pub mod imports_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/event_store.client.quorate.Imports/GetProgress");
+            let path = http::uri::PathAndQuery::from_static(
+                "/event_store.client.quorate.Imports/GetProgress",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("event_store.client.quorate.Imports", "GetProgress"));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("event_store.client.quorate.Imports", "GetProgress"),
+                );
             self.inner.unary(req, path, codec).await
         }
         pub async fn import(
@@ -134,11 +154,18 @@ pub mod imports_client {
             self.inner
                 .ready()
                 .await
-                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/event_store.client.quorate.Imports/Import");
+            let path = http::uri::PathAndQuery::from_static(
+                "/event_store.client.quorate.Imports/Import",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("event_store.client.quorate.Imports", "Import"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("event_store.client.quorate.Imports", "Import"));
             self.inner.unary(req, path, codec).await
         }
     }
