@@ -27,7 +27,7 @@ use self::erasure::ErasureWatch;
 use self::pausing::Containment;
 pub(crate) use self::pausing::PauseFiles;
 use super::counters::ApplyCounters;
-use super::divergence::COMPARE_EVERY;
+use super::divergence::is_compared;
 use super::repair::{REPAIR_JOB_TIMEOUT_NANOS, RepairOutcome};
 use super::running_entry::RunningEntry;
 use super::snapshot_meta::SnapshotMeta;
@@ -523,8 +523,10 @@ impl ApplyStage {
                         break;
                     }
                     ApplyStep::Done(reply) => {
+                        let previous = self.snapshot_meta.cluster_time;
                         self.finish(reply, &pin, &mut responses);
-                        if self.applied.0.is_multiple_of(COMPARE_EVERY) {
+                        let is_latest = self.entries.is_empty();
+                        if is_compared(self.applied, previous..self.snapshot_meta.cluster_time, is_latest) {
                             let hash = state_hash(self.config.kinds, &tables, self.snapshot_meta.chain);
                             out.push(LogInput::Hashed { index: self.applied, hash }.into());
                         }

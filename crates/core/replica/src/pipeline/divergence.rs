@@ -1,20 +1,31 @@
 //! Continuous detection of diverged members.
 //!
-//! At every multiple of [`COMPARE_EVERY`] in the log, each member sends the others a hash of its tables and
-//! of all commands that it has applied.
+//! At every multiple of [`COMPARE_EVERY`] in the log, and at the first entry of each second, each member sends
+//! the others a hash of its tables and of all commands that it has applied.
 //!
 //! Invariants: only hashes of the same index are compared; a member whose hash differs from one that a
 //! majority of voters shares has diverged and must stop serving; memory use is bounded.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
-use quorate_ids::{LogIndex, MemberId};
+use quorate_ids::{ClusterTime, LogIndex, MemberId};
 
 /// Hashes are compared at log indexes that are multiples of this.
 pub const COMPARE_EVERY: u64 = 1024;
 /// The number of indexes for which hashes are retained. A member that lags by more is compared once it
 /// catches up.
 const INDEXES_MAX: usize = 64;
+
+/// A quiet cluster may take days to reach the next multiple, so hashes are also compared once in this period.
+const COMPARE_PERIOD_NANOS: u64 = 1_000_000_000;
+
+/// Returns whether to compare hashes after the entry at `index`, which advanced cluster time by `elapsed`. A
+/// member that has further entries waiting leaves out the periodic comparison, so that a replay sends few hashes.
+pub(super) fn is_compared(index: LogIndex, elapsed: Range<ClusterTime>, is_latest: bool) -> bool {
+    let starts_period = elapsed.start.0 / COMPARE_PERIOD_NANOS != elapsed.end.0 / COMPARE_PERIOD_NANOS;
+    index.0.is_multiple_of(COMPARE_EVERY) || (starts_period && is_latest)
+}
 
 /// A divergence that a comparison detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +88,15 @@ mod tests {
 
     fn record(detector: &mut DivergenceDetector, index: u64, member: u64, hash: u64) -> Option<Divergence> {
         detector.record(LogIndex(index), MemberId(member), hash, MemberId(1), &VOTERS)
+    }
+
+    #[test]
+    fn quiet_cluster_compares_hashes_at_the_first_entry_of_each_second() {
+        let millis = |start: u64, end: u64| ClusterTime(start * 1_000_000)..ClusterTime(end * 1_000_000);
+        assert!(is_compared(LogIndex(35), millis(900, 1100), true));
+        assert!(!is_compared(LogIndex(36), millis(1100, 1900), true));
+        assert!(!is_compared(LogIndex(35), millis(900, 1100), false), "a replay must not flood the peers");
+        assert!(is_compared(LogIndex(COMPARE_EVERY), millis(1100, 1100), false));
     }
 
     #[test]
