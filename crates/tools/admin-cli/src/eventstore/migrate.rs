@@ -166,6 +166,13 @@ impl Migration {
             }
             progress => progress.map_err(MigrationRpcError::from_target)?.into_inner(),
         };
+        // The target has the source's positions and IDs, so the bookmark alone cannot tell the two apart.
+        if progress.number > 0
+            && let Ok(at_source) = ImportsClient::new(source.clone()).get_progress(Empty {}).await
+        {
+            let is_target = at_source.get_ref().bookmark == progress.bookmark;
+            ensure!(!is_target, "--from: this is the target cluster or a copy of it; name the source server");
+        }
         let (mut number, mut bookmark) = (progress.number, progress.bookmark.unwrap_or_default());
         let mut last_position = progress.last_position;
         if number == 0 {

@@ -68,8 +68,14 @@ pub fn migration(tools: &Tools, scratch: &Path) -> anyhow::Result<()> {
     assert_fails(
         tools,
         &["migrate", "eventstore", "--from", &to, "--to", &to],
-        "this server has different events",
+        "this is the target cluster",
     )?;
+    let mut other = EventStoreCluster::new(tools, &scratch.join("other"), None)?;
+    other.start_node(1, &["--cluster-size=1"])?;
+    other.wait_until_serving(1)?;
+    let arguments = ["migrate", "eventstore", "--from", &other.url(1), "--to", &to];
+    assert_fails(tools, &arguments, "this server has different events")?;
+    drop(other);
 
     let has_replica =
         || anyhow::Ok(first.admin_request(1, "GET", "/gossip")?.contains("\"ReadOnlyReplica\""));
