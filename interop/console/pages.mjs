@@ -80,7 +80,7 @@ await browserTest("an etcd v2 key is created with the keyboard only, and watched
   await page.goto(at("cluster"));
   await user.sees("Members");
   await keys("3");
-  await user.sees("No keys have this prefix");
+  await user.sees("No visible keys have this prefix");
   await keys("/ Shift+Tab Enter d / k Tab v Tab Tab Tab Enter");
   await user.sees("This will create");
   await keys("Tab Tab Tab Tab Enter");
