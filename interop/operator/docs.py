@@ -222,6 +222,7 @@ def projections(page):
     page.run("name=balances", 3)
     page.wait("curl localhost:2113/streams/alerts/0")
     page.run("partition=", expect='{"balance":-5}')
+    page.run("by_category/query")
 
 
 @case_for("docs/authentication.md")

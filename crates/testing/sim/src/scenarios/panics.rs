@@ -290,18 +290,22 @@ fn kills_every_member(s: &mut Script) -> CheckResult {
 
 /// Kills that have nothing to do with an entry, many of them during replay, must not be blamed on one.
 fn kill_loop(s: &mut Script) -> CheckResult {
-    let leader = settle(s)?;
-    put_many(s, leader, 200, 100)?;
-    let victim = (leader + 1) % 3;
+    let victim = (settle(s)? + 1) % 3;
     let mut kills_in_replay = 0;
     for _ in 0..20 {
+        // The background clients may cause a checkpoint at any time, which leaves little to replay.
+        let checkpoint = s.store(victim).map_or(0, |store| store.durable_index().0);
+        if s.oracle().committed_index().0 < checkpoint + 200 {
+            let leader = s.wait_for_leader()?;
+            put_many(s, leader, 200, 100)?;
+        }
         restart(s, victim)?;
-        let target = LogIndex(2 + s.random_below(250));
+        let target = LogIndex(checkpoint + 1 + s.random_below(250));
         s.wait_until("the member has replayed part of its log", |s| {
             s.applied(victim) >= target.min(s.oracle().committed_index()) || paused_at(s, victim).is_some()
         })?;
         ensure!(paused_at(s, victim).is_none(), "the member paused although no entry harms it");
-        kills_in_replay += u32::from(s.applied(victim) < LogIndex(200));
+        kills_in_replay += u32::from(s.applied(victim) < LogIndex(checkpoint + 200));
     }
     ensure!(kills_in_replay >= 4, "only {kills_in_replay} kills interrupted a replay");
     Ok(())
