@@ -70,7 +70,7 @@ pub struct MemberConnection {
     pub endpoint: String,
     /// The transport for gRPC and HTTP requests. It adds the user's password or the token to each.
     pub channel: Channel,
-    /// What the member has said about itself.
+    /// The member's description of itself.
     pub about: About,
 }
 
