@@ -1,7 +1,7 @@
 //! A server's client ports and the APIs that they serve.
 //!
 //! Invariant: all ports serve the same member. When that member moves to another cluster,
-//! [`ApiBinder::bind`](crate::server::ApiBinder::bind) gives all of them its new handle.
+//! [`ApiBinder::bind`] gives all of them its new handle.
 
 use std::fmt;
 use std::net::SocketAddr;

@@ -111,7 +111,7 @@ impl SharedApis {
 pub struct ServerParts {
     pub validated: ValidatedConfig,
     pub member: quorate_member::Config,
-    /// The listener configuration. Its ports hold the [`ApiSet`](listener::ApiSet) that `api_binder` fills
+    /// The listener configuration. Its ports hold the [`ApiSet`] that `api_binder` fills
     /// in.
     pub listen: ListenConfig,
     pub api_binder: Box<dyn ApiBinder>,
@@ -312,7 +312,7 @@ impl Server {
         &self.addrs.metrics
     }
 
-    /// Returns the addresses of the [`ApiPort`](crate::ports::ApiPort) with the given setting name, with the
+    /// Returns the addresses of the [`ApiPort`] with the given setting name, with the
     /// actual ports if port 0 was configured. The result is empty if there is no such port.
     #[must_use]
     pub fn api_addrs(&self, setting: &str) -> &[SocketAddr] {
