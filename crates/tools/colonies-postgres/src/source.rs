@@ -46,7 +46,7 @@ pub static RECORD_SETS: [RecordSet; 16] = [
     record_set("executors", "executor", tables::EXECUTORS, "name"),
     record_set("functions", "function", tables::FUNCTIONS, "function_id"),
     record_set("files", "file", tables::FILES, "seqnr, file_id"),
-    record_set("snapshots", "snapshot", tables::SNAPSHOTS, "snapshot_id"),
+    record_set("snapshots", "snapshot", tables::SNAPSHOTS, "added, snapshot_id"),
     record_set("blueprint definitions", "definition", tables::DEFINITIONS, "id"),
     record_set("blueprints", "blueprint", tables::BLUEPRINTS, "id"),
     record_set("blueprint changes", "change", tables::CHANGES, "generation, timestamp, id"),
